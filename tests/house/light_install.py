@@ -8,7 +8,7 @@
 4. `edgewater agent run` with the built-in `host` function sends rows and trims its spool, while its memory is read; the
    embedded broker and an answering bridge run in the developer's environment.
 
-Prints what is installed in MB and the agent's PSS, and ends with status 1 above INSTALLED_MB_MAX or PSS_MB_MAX.
+Prints what is installed in MB and the agent's PSS, and ends with status 1 when one is above its limit.
 
 **Delivery**: works in a temporary folder and leaves nothing behind. **Bounds**: each step has a deadline.
 """
@@ -30,8 +30,10 @@ from tests.kit.processes import ROOT, Product
 from tests.kit.services import EmbeddedMqtt
 from tests.kit.wait import until
 
-INSTALLED_MB_MAX = 11.0
-"""README promises as much."""
+INSTALLED_MB_MAX = 10.0
+"""Of what `edgewater agent install` puts on a device; README promises as much."""
+PIP_MB_MAX = 12.0
+"""pip also compiles the server's packages, which a device never loads."""
 PSS_MB_MAX = 30.0
 _RUN_S = 5.0
 _DISTRIBUTIONS = ("edgewater", "paho-mqtt", "msgspec")
@@ -44,6 +46,12 @@ for name in {_DISTRIBUTIONS!r}:
     sizes[name] = sum(one.stat().st_size for one in files if one.is_file())
 others = sorted({{one.metadata["Name"].lower() for one in metadata.distributions()}} - set(sizes))
 print(json.dumps({{"sizes": sizes, "others": others}}))
+"""
+_PLACED = """
+import pathlib, sys
+from edge_agent.install.program import place, running_program
+folder = place(running_program(), pathlib.Path(sys.argv[1]), pathlib.Path(sys.executable))
+print(sum(one.lstat().st_size for one in folder.rglob("*") if one.is_file()) / 1e6)
 """
 _LOADED = "import edge_agent.agent, edgewater.cli.main, json, sys; print(json.dumps(sorted(sys.modules)))"
 _CLOUD = {"aiokafka", "amqtt", "deltalake", "duckdb", "faust", "kafka", "lake", "deploy", "pyarrow", "stream_jobs"}
@@ -139,13 +147,14 @@ def agent_memory_mb(binaries: Path, folder: Path) -> float:
 
 
 def main() -> int:
-    """All steps; 0 when both figures are within their limits."""
+    """All steps; 0 when all figures are within their limits."""
     try:
         with tempfile.TemporaryDirectory(prefix="edgewater-light-") as name:
             folder = Path(name)
             binaries = install(folder)
             print("installed without extras:")
-            size = installed_mb(binaries)
+            by_pip = installed_mb(binaries)
+            size = float(run(binaries / "python", "-I", "-c", _PLACED, folder / "versions"))
             run(binaries / "edgewater", "--help", timeout_s=30)
             run(binaries / "edgewater", "agent", "--help", timeout_s=30)
             loaded = set(json.loads(run(binaries / "python", "-c", _LOADED, timeout_s=30)))
@@ -156,9 +165,9 @@ def main() -> int:
     except (LightInstallError, AssertionError, subprocess.TimeoutExpired) as error:
         print(f"light install: {error}", file=sys.stderr)
         return 1
-    print(f"light install: {size:.1f} MB installed (limit {INSTALLED_MB_MAX}), agent's PSS {share:.1f} MB"
-          f" (limit {PSS_MB_MAX:.0f})")  # fmt: skip
-    return 0 if size <= INSTALLED_MB_MAX and share <= PSS_MB_MAX else 1
+    print(f"light install: {size:.1f} MB installed (limit {INSTALLED_MB_MAX}), {by_pip:.1f} MB by pip"
+          f" (limit {PIP_MB_MAX}), agent's PSS {share:.1f} MB (limit {PSS_MB_MAX:.0f})")  # fmt: skip
+    return 0 if size <= INSTALLED_MB_MAX and by_pip <= PIP_MB_MAX and share <= PSS_MB_MAX else 1
 
 
 if __name__ == "__main__":

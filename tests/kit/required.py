@@ -36,13 +36,9 @@ __all__ = ["MAY_SKIP", "allowed_skip", "own_network", "released_wheel", "require
 RELEASED_VARIABLE = "EDGEWATER_RELEASED"
 """The folder that has a folder with the wheel of each release; else it is looked for beside the checkout."""
 
-MAY_SKIP = frozenset({
-    "chromium", "fish", "mount-namespace", "own-network", "released-wheels", "small-disk", "systemd-analyze",
-    "tc-netem", "two-machines", "zsh",
-})  # fmt: skip
-"""Parts that a machine may lack even where all is required: containers often forbid traffic control and mounting, the
-completion of the shells that are there is tried in each of them, wheels of releases are kept beside the project, and a
-browser is large."""
+MAY_SKIP = frozenset({"mount-namespace", "own-network", "released-wheels", "small-disk", "tc-netem", "two-machines"})
+"""Parts that a machine may lack even where all is required: kernels and containers often forbid traffic control,
+namespaces and mounting, and wheels of releases are kept beside the project."""
 _REASON = "needs {part}: {missing}"
 
 
