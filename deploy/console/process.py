@@ -31,7 +31,7 @@ from .watching import LOOK_S, Watch
 __all__ = ["run"]
 
 _FIRST_TO_GO = "500"
-_NICE = 5
+_NICE = 10
 _END_S = 2
 
 
@@ -46,7 +46,7 @@ def run(directory: Path, host: str, port: int, run_dir: Path | None, ready: Call
     """Serve in the foreground; `ready` is told the address. StopError: no port, or no reading of the users."""
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(_FIRST_TO_GO)
-    os.nice(_NICE)
+    _give_way()
     if not has_users(directory) and not is_loopback(host):
         host = HERE[0]
     try:
@@ -55,6 +55,14 @@ def run(directory: Path, host: str, port: int, run_dir: Path | None, ready: Call
         raise cannot_listen(host, port, error) from None
     with listener:
         return asyncio.run(_serve(directory, host, listener, run_dir, ready))
+
+
+def _give_way() -> None:
+    os.nice(_NICE)
+    # Linux shares the processors among sessions first, and each part of `edgewater up` has one of its own.
+    if os.getsid(0) == os.getpid():
+        with contextlib.suppress(OSError):
+            Path("/proc/self/autogroup").write_text(str(_NICE))
 
 
 async def _serve(
