@@ -1,6 +1,7 @@
 """Fleets of small devices: what a reading costs on its way into the lake, by how many devices send one each.
 
     python benchmarks/small_devices.py [--devices 100 1000 10000 100000] [--readings 100000] [--runs 3]
+    python benchmarks/small_devices.py --batch 1000 --readings 2000000 --devices 100 --kinds agents Telegraf
     python benchmarks/small_devices.py --quick
 
 The same burst of one-reading messages, from so many devices in turns, goes through Mosquitto (the embedded broker where
@@ -22,7 +23,6 @@ import struct
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from array import array
 from collections.abc import Callable, Iterator, Sequence
@@ -49,6 +49,7 @@ from tests.kit.wait import until
 
 START_MS = 1_790_000_000_000
 TIMEOUT_S = 300.0
+_PUBACK_BYTES = 4
 CONFIG = '[[mappings]]\nname = "bench"\ntopic = "plant/+/state"\ndevice = "{1}"\ntime = "at"\n'
 TELEGRAF = """
 [agent]
@@ -78,48 +79,50 @@ Message = tuple[bytes, bytes]
 """Topic, as MQTT has it, and payload."""
 
 
-def json_messages(devices: int, readings: int) -> Iterator[Message]:
-    """One reading each, whose value says which it is."""
+def json_messages(devices: int, readings: int, batch: int) -> Iterator[Message]:
+    """`batch` readings each, whose values say which they are."""
     topics = [text(f"plant/device-{number}/state") for number in range(devices)]
-    for number in range(readings):
-        yield topics[number % devices], b'{"at":%d,"temperature":%d.5}' % (START_MS + number // devices, number)
+    for number in range(readings // batch):
+        turn, device = divmod(number, devices)
+        items = [
+            b'{"at":%d,"temperature":%d.5}' % (START_MS + turn * batch + n, number * batch + n) for n in range(batch)
+        ]
+        yield topics[device], items[0] if batch == 1 else b"[%s]" % b",".join(items)
 
 
-def agent_messages(devices: int, readings: int) -> Iterator[Message]:
+def agent_messages(devices: int, readings: int, batch: int) -> Iterator[Message]:
     """The same as batches of agents."""
     names = [f"agent-{number}" for number in range(devices)]
     topics = [text(batch_topic(name)) for name in names]
     epoch = new_epoch(time.time_ns() // 1000, 1, 0)
-    for number in range(readings):
+    for number in range(readings // batch):
         turn, device = divmod(number, devices)
         columns = [
-            timestamps("ts", array("q", [(START_MS + turn) * 1000])),
-            dictionary("name", array("B", [0]), ("temperature",)),
-            floats("value", array("d", [number + 0.5])),
+            timestamps("ts", array("q", [(START_MS + turn * batch + n) * 1000 for n in range(batch)])),
+            dictionary("name", array("B", [0] * batch), ("temperature",)),
+            floats("value", array("d", [number * batch + n + 0.5 for n in range(batch)])),
         ]
         body = encode_columns(columns)
         yield (
             topics[device],
-            encode_batch(body, device=names[device], epoch=epoch, seq=turn + 1, rows=1, stream="readings"),
+            encode_batch(body, device=names[device], epoch=epoch, seq=turn + 1, rows=batch, stream="readings"),
         )
 
 
 def publish(port: int, messages: Sequence[Message], window: int) -> None:
-    """Publish with QoS 1, `window` at once, and wait for all acknowledgements."""
-    client, room, left = Client(port, "bench"), threading.Semaphore(window), threading.Event()
-
-    def acknowledged() -> None:
-        for _ in messages:
-            client.read()
-            room.release()
-        left.set()
-
-    threading.Thread(target=acknowledged, daemon=True).start()
-    for number, (topic, payload) in enumerate(messages):
-        room.acquire()
-        client.socket.sendall(packet(0x32, topic + struct.pack("!H", number % 65535 + 1) + payload))
-    left.wait(TIMEOUT_S)
-    client.socket.close()
+    """Publish with QoS 1, `window` at once, and wait for all acknowledgements. In few writes and reads: what the sender
+    takes of the processors is missing for who is measured."""
+    with Client(port, "bench").socket as connection:
+        connection.settimeout(TIMEOUT_S)
+        for first in range(0, len(messages), window):
+            some = list(enumerate(messages[first : first + window], start=1))
+            connection.sendall(b"".join(packet(0x32, topic + struct.pack("!H", n) + body) for n, (topic, body) in some))
+            left = _PUBACK_BYTES * len(some)
+            while left:
+                time.sleep(0.002)
+                if not (read := connection.recv(left)):
+                    raise ConnectionError("the broker has closed the connection")
+                left -= len(read)
 
 
 def run(kind: str, devices: int, arguments: argparse.Namespace) -> dict[str, float]:
@@ -138,17 +141,19 @@ def run(kind: str, devices: int, arguments: argparse.Namespace) -> dict[str, flo
             with first, worker:
                 until(lambda: (first.status() or {}).get("ready"), 60, f"{part[0]} ready")
                 until(lambda: (worker.status() or {}).get("partitions"), 60, "the worker's partitions")
-                messages = list((json_messages if kind == "JSON" else agent_messages)(devices, arguments.readings))
+                messages = list(
+                    (json_messages if kind == "JSON" else agent_messages)(devices, arguments.readings, arguments.batch)
+                )
                 pids = {"broker": mqtt.pid, part[0]: first.pid, "log": log.pid, "worker": worker.pid}
                 meter, began_s = Meter(pids), time.monotonic()
                 publish(mqtt.port, messages, arguments.window)
-                until(lambda: there(place) >= len(messages), TIMEOUT_S, "all readings in the lake", poll_s=0.1)
+                until(lambda: there(place) >= arguments.readings, TIMEOUT_S, "all readings in the lake", poll_s=0.1)
                 seconds, costs = time.monotonic() - began_s, meter.stop()
             with lake.open(place) as here:
                 found = here.query("SELECT count(*) AS n, count(DISTINCT (device, value)) AS d FROM readings").dicts()
-    wrong = found != [{"n": len(messages), "d": len(messages)}]
-    each = {part: cost.cpu_s / len(messages) * 1e6 for part, cost in costs.items()}
-    return {"rate": len(messages) / seconds, "wrong": wrong, **each}
+    wrong = found != [{"n": arguments.readings, "d": arguments.readings}]
+    each = {part: cost.cpu_s / arguments.readings * 1e6 for part, cost in costs.items()}
+    return {"rate": arguments.readings / seconds, "wrong": wrong, **each}
 
 
 def there(place: Path) -> int:
@@ -168,7 +173,7 @@ def telegraf(devices: int, arguments: argparse.Namespace) -> dict[str, float]:
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, broker(Path(name)) as mqtt:
         files, config = Path(name) / "files", Path(name) / "telegraf.conf"
         config.write_text(TELEGRAF.format(port=mqtt.port, directory=files))
-        messages = list(json_messages(devices, arguments.readings))
+        messages = list(json_messages(devices, arguments.readings, arguments.batch))
         with subprocess.Popen(["telegraf", "--config", str(config)], stderr=subprocess.DEVNULL) as process:
             time.sleep(2)  # it says nothing when it has subscribed; its session is persistent
             meter, began_s = Meter({"broker": mqtt.pid, "telegraf": process.pid}), time.monotonic()
@@ -178,9 +183,9 @@ def telegraf(devices: int, arguments: argparse.Namespace) -> dict[str, float]:
             process.send_signal(signal.SIGTERM)
             process.wait(TIMEOUT_S)
             seconds = ended_s - began_s + time.monotonic() - closing_s
-        wrong = ds.dataset(files).count_rows() != len(messages)
-    each = {part: cost.cpu_s / len(messages) * 1e6 for part, cost in costs.items()}
-    return {"rate": len(messages) / seconds, "wrong": wrong, **each}
+        wrong = ds.dataset(files).count_rows() != arguments.readings
+    each = {part: cost.cpu_s / arguments.readings * 1e6 for part, cost in costs.items()}
+    return {"rate": arguments.readings / seconds, "wrong": wrong, **each}
 
 
 def quiet(cpu_s: Callable[[], float]) -> float:
@@ -198,6 +203,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--devices", type=int, nargs="+", default=[100, 1000, 10_000, 100_000])
     parser.add_argument("--readings", type=int, default=100_000)
+    parser.add_argument("--batch", type=int, default=1, help="readings a message")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--window", type=int, default=1000)
     parser.add_argument("--kinds", nargs="+", default=["JSON", "agents", "Telegraf"])

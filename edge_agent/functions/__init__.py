@@ -7,5 +7,5 @@ it, `mailbox.py` what waits for it, `process_frames.py` what the two say to each
 comes with Edgewater.
 
 **Delivery**: a function's process holds rows for a moment only; what the spool has accepted is promised, nothing else.
-**Bounds**: at most two batches of a function wait for the spool; then the function waits.
+**Bounds**: at most eight batches of a function wait for the spool; then the function waits.
 """

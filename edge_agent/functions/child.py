@@ -45,7 +45,7 @@ from .process_frames import (
 
 __all__ = ["IN_HAND_MAX", "UNANSWERED_MAX", "Runner", "die_with", "line_of", "main", "place_of", "serve", "text_of"]
 
-UNANSWERED_MAX = 2
+UNANSWERED_MAX = 8
 IN_HAND_MAX = 16
 _REPORT_INTERVAL_S = 1.0
 _WAIT_S = 60.0

@@ -8,7 +8,7 @@ thread) and accepted batches of streams that a function reads go to the function
 is full each function waits with its last batches, and those end with the agent: `tell_lost` says how many rows.
 Messages, and rows for functions on_stream, are given at most once: what waits ends with the agent, what a process had
 in hand with the process.
-**Bounds**: FUNCTIONS_MAX functions; each holds at most two batches here, and messages as `mailbox.py` says. Processes
+**Bounds**: FUNCTIONS_MAX functions; each holds up to eight batches here, and messages as `mailbox.py` says. Processes
 are children of the calling thread, and die with it: call everything but `answer`, `message`, `subscribed` and `wake`
 from the main thread.
 """

@@ -1,16 +1,18 @@
 """Batches of functions on their way into the spool: those that come together share a commit.
 
-A function is answered for its batch after the commit, and may have two of a stream under way. With `commit_interval_s`
-a commit waits for that time since the last one, unless a function has two batches of a stream waiting and would stand
-still. What a full spool has no room for waits for the next try."""
+A function is answered for its batch after the commit, and goes on meanwhile. With `commit_interval_s` a commit waits
+for that time since the last one, unless a function has MANY batches of a stream waiting and would soon stand still.
+What a full spool has no room for waits for the next try."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from edge_agent.clock.correction import ClockKeeper
+from edge_agent.functions.child import UNANSWERED_MAX
 from edge_agent.spool.spool import NewBatch, Spool
 from edgewater import tracing
 from edgewater.errors import EdgewaterError, RetryError
@@ -20,6 +22,8 @@ from .uplink import Uplink
 
 __all__ = ["Answer", "Intake", "Submitted"]
 
+MANY = UNANSWERED_MAX - 2
+"""More than a function flushes in a second by default, and few enough for it to work on while they are synced."""
 _RETRY_S = 0.25
 
 
@@ -68,8 +72,8 @@ class Intake:
             self._append(keeper, now_s)
 
     def _holds_up_a_function(self) -> bool:
-        whose = [(submitted.batch.function, submitted.batch.stream) for submitted in self.waiting]
-        return len(set(whose)) < len(whose)
+        whose = Counter((submitted.batch.function, submitted.batch.stream) for submitted in self.waiting)
+        return max(whose.values()) >= MANY
 
     def _append(self, keeper: ClockKeeper | None, now_s: float) -> None:
         batches, self.waiting = self.waiting, []

@@ -60,7 +60,7 @@ def check_column(column: Column) -> Column:
     bitmap_bytes = (column.rows + 7) // 8
     if column.validity is not None and len(column.validity) != bitmap_bytes:
         raise DecodeError(f"column {column.name}: validity of {len(column.validity)} bytes for {column.rows} rows")
-    sizes = tuple(len(buffer) for buffer in column.buffers)
+    sizes = tuple(map(len, column.buffers))
     if column.type in _FIXED_WIDTH:
         wanted = sizes == (column.rows * _FIXED_WIDTH[column.type],)
     elif column.type == "bool":

@@ -103,9 +103,10 @@ class Window:
 
     def take(self) -> list[Answered]:
         """The answers so far, in the order in which they came; they count no longer."""
-        self._woken = False
         with contextlib.suppress(BlockingIOError):
             os.read(self._reader, 4096)
+        # Not before: a wake in between would be read away, and hold back all that follow it.
+        self._woken = False
         found: list[Answered] = []
         while self._answered:
             answered, size = self._answered.popleft()

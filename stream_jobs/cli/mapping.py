@@ -24,6 +24,7 @@ from edgewater.protocol.streams import READINGS
 from edgewater.settings import add_options, flags_from, load
 from edgewater.terminal import escaped
 from edgewater.text_tables import aligned
+from stream_jobs.garbage import collect_seldom
 from stream_jobs.sources.declared import KEYS, load_mappings
 from stream_jobs.sources.decode import Decoder, Item
 from stream_jobs.sources.mapping_settings import MappingSettings
@@ -142,6 +143,7 @@ def _run(arguments: argparse.Namespace) -> int:
     service = MappingService(settings, mappings)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())
+    collect_seldom()
     service.run()
     return 0
 

@@ -16,6 +16,7 @@ from edgewater.errors import StopError
 from edgewater.settings import add_options, flags_from, load
 from edgewater.terminal import escaped_lines, log_to_stderr
 from stream_jobs.bridge.bridge_settings import BridgeSettings
+from stream_jobs.garbage import collect_seldom
 
 __all__ = ["add_options_to", "main", "run"]
 
@@ -38,6 +39,7 @@ def run(arguments: argparse.Namespace) -> int:
     service = BridgeService(load(BridgeSettings, "bridge", file=arguments.config, flags=flags))
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())
+    collect_seldom()
     service.run()
     return 0
 

@@ -116,8 +116,10 @@ def batch_of(header: Header, columns: list[Column], received_at_us: int) -> Batc
     return Batch(header, columns, received_at_us, found[UNSET_CLOCK], devices)
 
 
-def fitting(columns: Sequence[Column], wanted: StreamColumns) -> list[Column]:
+def fitting(columns: list[Column], wanted: StreamColumns) -> list[Column]:
     """`columns` in the order of `wanted`; DecodeError when names or types differ."""
+    if [(column.name, column.type) for column in columns] == list(wanted.items()):
+        return columns
     found = {column.name: column for column in columns}
     if found.keys() != wanted.keys():
         raise DecodeError(

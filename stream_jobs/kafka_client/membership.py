@@ -49,6 +49,7 @@ _log = logging.getLogger(__name__)
 
 CLOSE_TIMEOUT_S = 3.0
 _POLL_MS = 100
+_REST_S = 0.5
 _SPUN_S = 0.03
 _PAUSE_S = 1.0
 """After a poll that took more than _SPUN_S of a processor: while the log stands still, kafka-python (3.0.12) spins."""
@@ -193,6 +194,9 @@ class Member:
                 # There is nothing to read. And each turn of that spinning leaves an error, with all its frames, at a
                 # fetch that is under way: 100 MB in 15 s.
                 consumer.pause(*consumer.assignment())
+                if self.state == "joined":
+                    # Heartbeats go on by themselves, and only they tell of a rebalance.
+                    self._stopping.wait(min(_REST_S, settings.session_timeout_s / 10))
                 if time.monotonic() >= check_at_s:
                     check_at_s = time.monotonic() + settings.session_timeout_s
                     self._check_not_replaced(consumer)

@@ -90,9 +90,11 @@ class LogProducer:
 
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray, done: Done) -> None:
         """Append one record. Raises RetryError or StopError when it was not even queued; `done` is then not called."""
-        with mapped(f"appending to {topic}/{partition}"):
+        try:
             # The log stamps records itself (LogAppendTime); 0 shows where an answer came without that stamp.
             future = self._producer.send(topic, value=value, key=key, partition=partition, timestamp_ms=0)
+        except (kafka_errors.KafkaError, OSError) as error:
+            raise named(error, f"appending to {topic}/{partition}") from error
 
         def succeeded(metadata: Any) -> None:
             done(metadata.offset, metadata.timestamp or -1, None)

@@ -12,6 +12,7 @@ NAME_BYTES_MAX of a reading's name, ITEM_BYTES_MAX of one item's values.
 from __future__ import annotations
 
 import dataclasses
+import functools
 import json
 import math
 import sys
@@ -36,8 +37,8 @@ READINGS_MAX = 1000
 ITEMS_MAX = 1000
 NAME_BYTES_MAX = 128
 ITEM_BYTES_MAX = 256 * 1024
-TOPICS_REMEMBERED = 10_000
-_REMEMBERED_CHARACTERS_MAX = 512
+TOPICS_REMEMBERED = 131_072
+_REMEMBERED_CHARACTERS_MAX = 256
 _INT64_MAX = (1 << 63) - 1
 _CELL_BYTES = 9
 _READING_BYTES = 20
@@ -244,6 +245,12 @@ class _Route(NamedTuple):
     ignore: frozenset[str]
 
 
+@functools.cache
+def _ignored(ignore: tuple[str, ...], time: str) -> frozenset[str]:
+    """One set for all topics of a rule."""
+    return frozenset({*ignore, time} - {""})
+
+
 def _no_fields(path: str) -> object:
     raise AssertionError(f"field {path} of a template without fields")
 
@@ -299,7 +306,7 @@ class Decoder:
         if rule is not None:
             device = "" if rule.device.fields else self._device(rule, topic, _no_fields)
             reading = "" if rule.reading.fields else rule.reading.fill(topic, _no_fields)
-            route = _Route(rule, device, reading, frozenset({*rule.ignore, rule.time} - {""}))
+            route = _Route(rule, device, reading, _ignored(rule.ignore, rule.time))
         if len(self._routes) >= TOPICS_REMEMBERED:
             self._routes.clear()
         if len(topic) <= _REMEMBERED_CHARACTERS_MAX:

@@ -175,7 +175,7 @@ def _batch(item: Accepted, job: Job, decoded: Decoded) -> None:
         if job.is_default or header.stream not in KNOWN_STREAMS:
             decoded.dead_letters.append(dead_letter(item.record, str(error), header, job.name))
         return
-    group.batches.append(batch._replace(columns=columns))
+    group.batches.append(batch if columns is batch.columns else batch._replace(columns=columns))
     group.records.append(item.record)
 
 

@@ -19,6 +19,7 @@ from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.status import StatusFile
 from lake.maintenance.retention import parsed_retention
+from stream_jobs.garbage import collect_seldom
 from stream_jobs.jobs.standing import stand_by
 
 from .unowned_partitions import watch_orphans
@@ -182,6 +183,7 @@ class _Process:
         if not await self._topics():
             return 0
         service, source, taker, upkeep, follower = self._parts()
+        collect_seldom()
         tasks = {
             asyncio.create_task(source.run(), name="log"),
             asyncio.create_task(service.run(), name="steps"),

@@ -613,17 +613,18 @@ class TestCommitsTogether:
         bench.spool.close()
 
     def test_no_function_stands_still_for_it(self, tmp_path: Path) -> None:
-        """A second batch of one function is committed at once, and so is everything when functions are to end."""
+        """A sixth batch of one function is committed at once, and so is everything when functions are to end."""
         bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10)
         bench.sender.turn([self.of("first")])
+        bench.sender.turn([self.of("fast") for _ in range(5)])
+        assert len(bench.answers) == 1
         bench.sender.turn([self.of("fast")])
-        bench.sender.turn([self.of("fast")])
-        assert len(bench.answers) == 3
+        assert len(bench.answers) == 7
         bench.sender.turn([self.of("last")])
-        assert len(bench.answers) == 3
+        assert len(bench.answers) == 7
         bench.sender.hurry()
         bench.sender.turn([])
-        assert len(bench.answers) == 4
+        assert len(bench.answers) == 8
         bench.spool.close()
 
     def test_the_last_acknowledgements_free_the_spool_at_once(self, tmp_path: Path) -> None:

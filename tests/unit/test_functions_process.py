@@ -174,7 +174,7 @@ class TestRunner:
         assert channel.of(frames.Report)[-1] == frames.Report(2, 0, 6)
 
     def test_back_pressure_stops_the_calls(self) -> None:
-        """With two batches unanswered the function waits: it is not called, and nothing grows."""
+        """With eight batches unanswered the function waits: it is not called, and nothing grows."""
         calls = []
 
         def tank() -> list[tuple[str, int]]:
@@ -183,9 +183,9 @@ class TestRunner:
 
         found, channel = runner(tank, answering(0.0, answers=False), interval_s=0.01, batch_rows=1)
         with pytest.raises(AssertionError, match="never comes"):
-            found.call(), found.call(), found.call()
-        assert len(channel.of(frames.Batch)) == 2
-        assert len(calls) == 3
+            [found.call() for _ in range(20)]
+        assert len(channel.of(frames.Batch)) == 8
+        assert len(calls) == 9
         last = channel.of(frames.Report)[-1]
         assert (last.held, last.missed > 1000) == (1, True)
 
@@ -422,19 +422,19 @@ class TestSupervisor:
         polled(found, lambda: found.functions[0].starts > 1)
         until(lambda: not Path(f"/proc/{child}").exists() or "Z" in Path(f"/proc/{child}/stat").read_text(), 5)
 
-    def test_it_reads_no_more_than_two_batches(self, tmp_path: Path) -> None:
+    def test_it_reads_no_more_than_eight_batches(self, tmp_path: Path) -> None:
         """While batches are not answered the function waits; answers let it go on, in order."""
         path = tmp_path / "flood.py"
         path.write_text("from edge_agent import every\n@every(0.001)\ndef flood(): return [('a', 1)] * 100\n")
         waiting: list[Token] = []
         found = supervisor([Source(str(path))], lambda token, batch: waiting.append(token))
         try:
-            polled(found, lambda: len(waiting) == 2)
+            polled(found, lambda: len(waiting) == 8)
             for _ in range(20):
                 found.poll(0.01)
-            assert len(waiting) == 2
+            assert len(waiting) == 8
             found.answer(waiting.pop(0), "")
-            polled(found, lambda: len(waiting) == 2)
+            polled(found, lambda: len(waiting) == 8)
         finally:
             found.close()
 
@@ -454,7 +454,7 @@ class TestSupervisor:
             found.close()
         found.tell_lost()
         assert "rows of function flood were not accepted and are lost" in caplog.text
-        assert found.functions[0].submitted_rows == 20
+        assert found.functions[0].submitted_rows == 80
 
 
 class TestMessages:
@@ -560,7 +560,7 @@ class TestProtocolBreach:
 
     @pytest.mark.parametrize(
         "data",
-        [struct.pack("<I", 1 << 31), b"\x01\x00\x00\x00\xc1", frames.encode(frames.Batch("readings", 1, b"")) * 3],
+        [struct.pack("<I", 1 << 31), b"\x01\x00\x00\x00\xc1", frames.encode(frames.Batch("readings", 1, b"")) * 9],
     )
     def test_a_process_that_breaks_the_protocol_is_ended(self, data: bytes) -> None:
         """A frame over the limit, no message, a third unanswered batch: an error, and the kill follows."""
