@@ -22,6 +22,7 @@ import sys
 import tempfile
 import threading
 import time
+import timeit
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -32,10 +33,12 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import numpy as np
 import pyarrow as pa
 
-from benchmarks.measure import row
-from deploy.alarms.limits import EVENTS
+from benchmarks.measure import median, row
+from deploy.alarms.alarm_table import ALARMS
 from deploy.alarms.process import AlarmProcess
 from lake.commits import open_commits
+from lake.register import change, registered
+from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 
 BATCH = 100_000
@@ -57,12 +60,12 @@ turn = 0
 def boiler():
     global turn
     turn += 1
-    return {f"sensor_{number}": 95.0 if (turn + number) // 10 % 2 else 20.0 for number in range(10)}
+    return {f"valve_{number}": 95.0 if (turn + number) // 10 % 2 else 20.0 for number in range(10)}
 """
 TOLD = """
 [[alarms]]
 name = "hot {0}"
-reading = "sensor_{0}"
+reading = "valve_{0}"
 above = 80
 to = "here"
 """
@@ -81,7 +84,7 @@ def judged(rules: int, devices: int, readings: int) -> bool:
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
         folder = Path(name)
         file = folder / "edgewater.toml"
-        # Limits from 99 to 100, so that the devices at 99.995 are beyond nearly all of them.
+        # Limits from 99 to 100, so that a device at 99.015 is beyond one or two of its hundred.
         file.write_text("".join(RULE.format(n, n % 10, 99 + n / rules) for n in range(rules)))
         random, now = np.random.default_rng(7), datetime.now(UTC)
         with open_commits(folder / "lake", create=True) as lake:
@@ -91,14 +94,14 @@ def judged(rules: int, devices: int, readings: int) -> bool:
             for first in range(0, readings, BATCH):
                 count = min(BATCH, readings - first)
                 numbers = np.arange(first, first + count)
-                values = np.where(random.random(count) < 0.001, 99.995, random.random(count) * 40)
+                values = np.where(random.random(count) < 0.001, 99.015, random.random(count) * 40)
                 hot += int((values > 99).sum())
                 lake.write({"readings": _rows(numbers, values, devices, now)})
                 before_s = time.process_time()
                 process.look()
                 cpu_s += time.process_time() - before_s
                 first_s = first_s or cpu_s
-            events = lake.snapshot().query(f"SELECT device, count(*) AS n FROM {EVENTS} GROUP BY ALL").dicts()  # noqa: S608
+            events = lake.snapshot().query(f"SELECT device, count(*) AS n FROM {ALARMS} GROUP BY ALL").dicts()  # noqa: S608
     rate = (readings - BATCH) / (cpu_s - first_s) if readings > BATCH else 0
     memory_mb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
     print(row("rules", "devices", "readings", "alarms", "CPU s the first 100,000", "readings a CPU second then", "MB"))
@@ -128,6 +131,25 @@ def _rows(numbers: Any, values: Any, devices: int, now: datetime) -> pa.Table:
     return pa.table(arrays, schema=READINGS)
 
 
+def register(devices: int) -> bool:
+    """Print what a change and a list take; whether the change is there."""
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, open_commits(f"{name}/lake", True) as lake:
+        Path(name, "run").mkdir()
+        rows = _rows(np.arange(devices), np.ones(devices), devices, datetime.now(UTC))
+        lake.write({"readings": rows, "readings_1m": partials_from(rows)})
+        change(lake, {f"device-{n}": {"site": f"site-{n % 99}"} for n in range(devices)}, datetime.now(UTC))
+        command = [sys.executable, "-m", "edgewater.cli.main", "devices", "--dir", name]
+        ways = {
+            "a change": lambda: change(lake, {"device-7": {"site": "north"}}, datetime.now(UTC)),
+            "the list in SQL": lambda: lake.snapshot().query("FROM devices"),
+            "edgewater devices": lambda: subprocess.run(command, capture_output=True, check=True),
+        }
+        print(row("devices", *(f"{way}, ms" for way in ways)))
+        print(row(*["---"] * 4))
+        print(row(devices, *(median(timeit.repeat(way, number=1, repeat=3)) * 1000 for way in ways.values())))
+        return registered(lake.snapshot(), "device-7")["device-7"].values == {"site": "north"}
+
+
 class _Here(HTTPServer):
     """Notes (id, seconds since the alarm's reading)."""
 
@@ -150,7 +172,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Nothing."""
 
 
-def told(seconds: float) -> bool:
+def told(seconds: float, rate: int) -> bool:
     """Print how soon the webhook hears; whether it heard of each once."""
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, _Here(("127.0.0.1", 0), _Handler) as here:
         folder = Path(name)
@@ -159,7 +181,9 @@ def told(seconds: float) -> bool:
         (folder / "boiler.py").write_text(FUNCTION)
         (folder / "edgewater.toml").write_text("".join(map(TOLD.format, range(10))) + HERE.format(here.server_port))
         command = [sys.executable, "-m", "edgewater.cli.main", "up", "boiler.py", "--config", "edgewater.toml"]
-        environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1])}
+        environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1]), "BULK_RATE": str(rate)}
+        if rate:
+            command.insert(4, str(Path(__file__).with_name("bulk_function.py")))
         with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, env=environment) as stack:
             try:
                 ends_s = time.monotonic() + 60
@@ -176,14 +200,12 @@ def told(seconds: float) -> bool:
         single = len({since for since, _ in here.came}) == len(here.came)
     if not took:
         return False
-    print(row("alarms", "p50 s", "p99 s"))
-    print(row(*["---"] * 3))
-    print(row(len(took), took[len(took) // 2], took[int(len(took) * 0.99)]))
+    print(row(rate, len(took), took[len(took) // 2], took[int(len(took) * 0.99)]))
     return single
 
 
 def main() -> int:
-    """Both."""
+    """All three."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rules", type=int, default=1000)
     parser.add_argument("--devices", type=int, default=10_000)
@@ -195,7 +217,10 @@ def main() -> int:
         arguments.rules, arguments.devices, arguments.readings, arguments.seconds = 10, 100, 20_000, 4.0
     right = judged(arguments.rules, arguments.devices, arguments.readings)
     print()
-    if not (told(arguments.seconds) and right):
+    right &= register(10 * arguments.devices)
+    print("\n" + row("readings/s beside", "alarms", "p50 s", "p99 s"))
+    print(row(*["---"] * 4))
+    if not (all(told(arguments.seconds, rate) for rate in ([0] if arguments.quick else [0, 100_000])) and right):
         print("WRONG: an alarm is missing, or came twice")
         return 1
     print("\neach alarm came once")

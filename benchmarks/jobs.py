@@ -6,8 +6,8 @@
 The topic has 4 partitions in Edgewater's log and messages of 1,000 devices. Each program reads it from its first
 record; the time is that from its start to the last mean. Edgewater's mapping and worker write readings and means to the
 lake, each message once; the others count what they have, and write nothing. `--peers` is a Python that has quixstreams,
-bytewax and pathway (`python -m venv peers; peers/bin/pip install quixstreams bytewax pathway`); without it there are
-none.
+bytewax and pathway (`python -m venv peers; peers/bin/pip install quixstreams bytewax pathway
+opentelemetry-sdk==1.38.0`); without it there are none.
 
 **Delivery**: exits 1 when Edgewater's means are not those of all messages, or a peer did not count them all.
 **Bounds**: TIMEOUT_S a run.
@@ -28,6 +28,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.measure import median, row
+from tests.kit.lake_rows import landed_rows
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import EmbeddedLog
 from tests.kit.wait import until
@@ -77,9 +78,9 @@ keyed = op.map("parse", stream, parsed)
 clock = win.EventClock(ts_getter=lambda found: found[0], wait_for_system_duration=timedelta(minutes=10))
 windower = win.TumblingWindower(length=timedelta(minutes=1), align_to=datetime(2026, 1, 1, tzinfo=timezone.utc))
 means = win.fold_window("mean", keyed, clock, windower, lambda: (0, 0.0), lambda a, v: (a[0] + 1, a[1] + v[1]),
-                        lambda a, b: (a[0] + b[0], a[1] + b[1]))
+                        lambda a, b: (a[0] + b[0], a[1] + b[1]), ordered=False)
 op.output("out", means.down, TestingSink(out))
-cluster_main(flow, [], 0, worker_count_per_proc=2)
+cluster_main(flow, [], 0)
 print(sum(count for _, (_, (count, _)) in out), flush=True)
 """,
     "Pathway": """
@@ -133,13 +134,10 @@ def ours(log: EmbeddedLog, folder: Path, messages: int) -> tuple[float, bool]:
     servers = ["--bootstrap-servers", log.bootstrap_servers, "--run-dir", folder / "run"]
     mapping = edgewater("mapping", "run", "--config", folder / "edgewater.toml", *servers)
     worker = edgewater("worker", "run", "--lake", folder / "lake", *servers)
-    counted = "SELECT coalesce(sum(count), 0)::BIGINT AS n FROM readings_1m"
 
     def all_there() -> bool:
-        if not (folder / "lake" / "lake.json").exists():
-            return False
-        with lake.open(folder / "lake") as here:
-            return bool(here.query(counted).dicts()[0]["n"] >= messages)
+        """Means are in the transaction of their readings, which are counted with less of the processor."""
+        return (folder / "lake" / "lake.json").exists() and landed_rows(folder / "lake") >= messages
 
     began_s = time.monotonic()
     with Product(folder / "run", "mapping", mapping), Product(folder / "run", "worker", worker):
@@ -180,19 +178,21 @@ def main() -> int:
         arguments.messages, arguments.runs = 5000, 1
     found: dict[str, list[float]] = {}
     right = True
-    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
-        folder = Path(name)
-        with EmbeddedLog(folder / "log", folder / "log-run") as log:
+    for run in range(arguments.runs):
+        # A log for each run: in one that has the rows already, Edgewater would not read the topic.
+        with (
+            tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name,
+            EmbeddedLog(Path(name) / "log", Path(name) / "log-run") as log,
+        ):
             fill(log.bootstrap_servers, arguments.messages)
-            for run in range(arguments.runs):
-                results = {"Edgewater": ours(log, folder / f"run-{run}", arguments.messages)}
-                for each, script in PEERS.items() if arguments.peers else ():
-                    results[each] = peer(arguments.peers, script, log.bootstrap_servers, arguments.messages, run)
-                for each, (seconds, counted) in results.items():
-                    found.setdefault(each, []).append(arguments.messages / seconds)
-                    right &= counted
-                    if not counted:
-                        print(f"WRONG: {each} has not counted every message")
+            results = {"Edgewater": ours(log, Path(name) / "ours", arguments.messages)}
+            for each, script in PEERS.items() if arguments.peers else ():
+                results[each] = peer(arguments.peers, script, log.bootstrap_servers, arguments.messages, run)
+        for each, (seconds, counted) in results.items():
+            found.setdefault(each, []).append(arguments.messages / seconds if counted else 0.0)
+            right &= counted
+            if not counted:
+                print(f"WRONG: {each} has not counted every message")
     print(row("", "messages/s", "of Edgewater's"))
     print(row(*["---"] * 3))
     for each, rates in found.items():

@@ -27,7 +27,7 @@ SECTIONS = {
 }
 """Section -> module:class of its settings, in the order in which rows pass them."""
 
-TABLES = ("alarms", "jobs", "mail", "mappings", "to", "up")
+TABLES = ("alarm", "alarms", "home_assistant", "jobs", "mail", "mappings", "results", "to", "up")
 """Further tables of a settings file, whose parts read them in their own way."""
 
 

@@ -41,10 +41,13 @@ _KEPT = ".kept"
 class StatusFile:
     """Writes one process's status. `name` is the process's role, for instance `bridge` or `agent-pi4`."""
 
-    def __init__(self, run_dir: Path | str | None, name: str, *, kept_every_s: float = 0.0) -> None:
+    def __init__(
+        self, run_dir: Path | str | None, name: str, *, kept_every_s: float = 0.0, bytes_max: int = STATUS_BYTES_MAX
+    ) -> None:
         """`kept_every_s`: so often the disk gets it too, for after a restart of the machine; 0: never."""
         self.path = None if run_dir is None else Path(run_dir) / f"{name}.json"
         self._name = name
+        self._bytes_max = bytes_max
         self._started_at = time.time()
         self._failing = False
         self._kept_every_s = kept_every_s
@@ -59,8 +62,8 @@ class StatusFile:
             return
         document = {"name": self._name, "pid": os.getpid(), "started_at": self._started_at, "at": time.time(), **fields}
         data = json.dumps(document, separators=(",", ":")).encode()
-        if len(data) > STATUS_BYTES_MAX:
-            raise LimitError("status_bytes", len(data), STATUS_BYTES_MAX, "report fewer fields")
+        if len(data) > self._bytes_max:
+            raise LimitError("status_bytes", len(data), self._bytes_max, "report fewer fields")
         try:
             _replace(self._file, data)
             if self._kept_every_s and time.monotonic() >= self._kept_at_s + self._kept_every_s:
@@ -115,17 +118,17 @@ def _forget_old(folder: Path) -> None:
                 file.unlink()
 
 
-def read_status(run_dir: Path | str, name: str) -> dict[str, Any] | None:
+def read_status(run_dir: Path | str, name: str, bytes_max: int = STATUS_BYTES_MAX) -> dict[str, Any] | None:
     """The last status of `name`, or None when there is none (yet), or a loss of power has left something else. After a
     restart of the machine: what was kept."""
     path = Path(run_dir) / f"{name}.json"
-    return _read(path) or _read(path.with_suffix(_KEPT))
+    return _read(path, bytes_max) or _read(path.with_suffix(_KEPT), bytes_max)
 
 
-def _read(path: Path) -> dict[str, Any] | None:
+def _read(path: Path, bytes_max: int) -> dict[str, Any] | None:
     try:
         with path.open("rb") as file:
-            found = json.loads(file.read(STATUS_BYTES_MAX + 1))
+            found = json.loads(file.read(min(os.fstat(file.fileno()).st_size, bytes_max) + 1))
     except (FileNotFoundError, ValueError, RecursionError):
         return None
     return found if isinstance(found, dict) else None

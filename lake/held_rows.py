@@ -29,7 +29,7 @@ from lake.tables.staging import Link
 from lake.transaction.log_state import LogState
 from lake.transaction.records import VERSION, Column, Decision, seal, unseal
 
-__all__ = ["HELD_BYTES_MAX", "Held", "HeldRows", "rows_of"]
+__all__ = ["HELD_BYTES_MAX", "Held", "HeldRows", "encoded_rows", "rows_of"]
 
 HELD_BYTES_MAX = MIB
 _FORMAT = "edgewater-held-rows"
@@ -76,7 +76,7 @@ class HeldRows:
 
     def write(self, tables: Mapping[str, pa.Table], links: Sequence[Link], at_us: int) -> None:
         """Let readers see `tables`, with all that was held here before. RetryError: storage."""
-        parts = {name: _encoded(rows) for name, rows in tables.items()}
+        parts = {name: encoded_rows(rows) for name, rows in tables.items()}
         content = b"".join(parts.values())
         sizes = {name: len(part) for name, part in parts.items()}
         head = _Head(_FORMAT, VERSION, at_us, tuple(links), sizes, zlib.crc32(content))
@@ -144,7 +144,8 @@ class HeldRows:
                 self._storage.delete(f"{layout.HELD}/{name}")
 
 
-def _encoded(rows: pa.Table) -> bytes:
+def encoded_rows(rows: pa.Table) -> bytes:
+    """As a stream of Arrow."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, rows.schema, options=pa.ipc.IpcWriteOptions(compression="zstd")) as writer:
         writer.write_table(rows.unify_dictionaries().combine_chunks())

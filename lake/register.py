@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import difflib
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -32,7 +33,17 @@ if TYPE_CHECKING:
     from lake.query.relations import Relation
     from lake.snapshot import Snapshot
 
-__all__ = ["ALL", "PLAIN", "Entry", "change", "known_devices", "registered", "views_over"]
+__all__ = [
+    "ALL",
+    "PLAIN",
+    "Entry",
+    "change",
+    "known_devices",
+    "register_version",
+    "registered",
+    "views_over",
+    "with_units",
+]
 
 DEVICES, LIMITS = "edgewater_devices", "edgewater_limits"
 PLAIN = ("name", "site", "owner", "position", "expected")
@@ -77,23 +88,54 @@ class Entry:
     values: dict[str, str] = field(default_factory=dict)
 
 
-def registered(snapshot: Snapshot) -> dict[str, Entry]:
-    """The register, by device."""
-    found: dict[str, Entry] = {}
-
-    def entry(row: Mapping[str, Any]) -> Entry:
-        one = found.setdefault(row["device"], Entry())
-        one.changed_at = max(filter(None, (one.changed_at, row["changed_at"])), default=None)
-        return one
-
-    if DEVICES in snapshot.tables:
-        for row in snapshot.query(f"FROM {DEVICES}").arrow().to_pylist():
-            keys = {name: name.replace("label_", "label.", 1) for name in row if name not in ("device", "changed_at")}
-            entry(row).values.update({key: row[name] for name, key in keys.items() if row[name]})
-    if LIMITS in snapshot.tables:
-        for row in snapshot.query(f"FROM {LIMITS}").arrow().to_pylist():
-            entry(row).values.update({f"{row['reading']}.{name}": row[name] for name in OF_READING if row[name]})
+def registered(snapshot: Snapshot, device: str | None = None) -> dict[str, Entry]:
+    """The register, by device; or what it has of one `device`, and of ALL."""
+    found = defaultdict[str, Entry](Entry)
+    for table in (DEVICES, LIMITS):
+        if table not in snapshot.tables:
+            continue
+        where, parameters = ("", []) if device is None else ("WHERE device IN (?, ?)", [device, ALL])
+        rows = snapshot.query(f"FROM {table} {where}", parameters).arrow()
+        entries = [found[name] for name in rows["device"].to_pylist()]
+        changed = rows["changed_at"].combine_chunks().dictionary_encode(null_encoding="encode")
+        times = changed.dictionary.to_pylist()
+        for entry, at in zip(entries, map(times.__getitem__, changed.indices.to_pylist()), strict=True):
+            if at is not None and (entry.changed_at is None or at > entry.changed_at):
+                entry.changed_at = at
+        before = [f"{name}." for name in rows["reading"].to_pylist()] if table == LIMITS else [""] * len(entries)
+        for name in rows.column_names:
+            if name not in ("device", "reading", "changed_at") and rows[name].null_count < len(entries):
+                key = name.replace("label_", "label.", 1)
+                for entry, reading, value in zip(entries, before, rows[name].to_pylist(), strict=True):
+                    if value:
+                        entry.values[reading + key] = value
     return dict(sorted(found.items()))
+
+
+def register_version(snapshot: Snapshot) -> tuple[int | None, ...]:
+    """Another one whenever the register has changed."""
+    return tuple(map(snapshot.versions.get, (DEVICES, LIMITS)))
+
+
+def with_units(snapshot: Snapshot, rows: pa.Table) -> pa.Table:
+    """An answer for people: readings with a column `unit`, and a column that has a reading's name with its unit."""
+    if LIMITS not in snapshot.tables or "unit" in rows.column_names or len({*rows.column_names}) < rows.num_columns:
+        return rows
+    units = defaultdict[str, dict[str, str]](dict)
+    for row in snapshot.query(f"SELECT reading, device, unit FROM {LIMITS} WHERE unit != ''").dicts():  # noqa: S608
+        units[row["reading"]][row["device"]] = row["unit"]
+    devices = [*map(str, rows["device"].to_pylist())] if "device" in rows.column_names else [None] * rows.num_rows
+
+    def unit(device: str | None, reading: str) -> str | None:
+        if device is None:  # of any device, so only where all agree
+            return units[reading].get(ALL) if len({*units[reading].values()}) == 1 else None
+        return units[reading].get(device) or units[reading].get(ALL)
+
+    if {"name", "value"} <= {*rows.column_names}:
+        found = [*map(unit, devices, map(str, rows["name"].to_pylist()))]
+        return rows.add_column(rows.column_names.index("value") + 1, "unit", [found]) if any(found) else rows
+    of_columns = {name: {unit(device, name) for device in {*devices}} for name in rows.column_names}
+    return rows.rename_columns([f"{n} ({u.pop()})" if len(u) == 1 and all(u) else n for n, u in of_columns.items()])
 
 
 def known_devices(entries: Mapping[str, Entry]) -> Callable[[str], Mapping[str, str]]:
@@ -187,7 +229,8 @@ def _devices_sql(labels: Iterable[str]) -> str:
 def _readings_sql() -> str:
     return (
         "SELECT r.*, d.* EXCLUDE (device, name), d.name AS device_name, "  # noqa: S608 - constants
-        "nullif(coalesce(own.unit, every.unit), '') AS unit FROM readings r LEFT JOIN devices d USING (device) "
+        "coalesce(nullif(own.unit, ''), nullif(every.unit, '')) AS unit "
+        "FROM readings r LEFT JOIN devices d USING (device) "
         f"LEFT JOIN {LIMITS} own ON own.device = r.device AND own.reading = r.name "
         f"LEFT JOIN {LIMITS} every ON every.device = '{ALL}' AND every.reading = r.name"
     )

@@ -126,6 +126,11 @@ class Snapshot:
         """What tells them from those of another snapshot."""
         return tuple(sorted(each.name for each in self._held))
 
+    @property
+    def held_offsets(self) -> dict[tuple[str, int], int]:
+        """(job, partition) -> the offset of the log up to which they are."""
+        return {(link.job, link.partition): link.offset for each in self._held for link in each.links}
+
     def held_rows(self, table: str) -> pa.Table | None:
         """The rows of `table` that are in no file yet; None when there are none."""
         if not self._held:
@@ -206,7 +211,7 @@ class Snapshot:
             from lake.query.saved import wanted_by
 
             saved = wanted_by(sql, found)
-        text = "\n".join([sql, *(each.query for each in saved)]).lower()
+        text = "\n".join([sql, *(each.query for each in saved)]).lower().replace("mean_of", "mean_of readings_1m")
         wide = WIDE not in self._tables and re.search(rf"\b{WIDE}\b", text) is not None
         register = _REGISTER.search(text) is not None
         for table in sorted({*self._tables, *KNOWN_TABLES}):

@@ -27,6 +27,7 @@ from edgewater.errors import RejectError, quoted
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import KNOWN_TABLES, arrow_schema, columns_of, columns_with, fitted
 from lake.transaction.records import Column
+from stream_jobs.jobs.keyed import table_of
 
 from .jobs.appends import joined
 from .jobs.arrow_columns import PROVENANCE, arrow_type
@@ -115,7 +116,7 @@ class JobKit:
         found = Found()
         Memory(step).feed(plain.sort_by(places).to_pylist(), found)
         for table in step.tables:
-            self.tables[table] = pa.Table.from_pylist(found.results.get(table, []))
+            self.tables[table] = table_of(found.results.get(table, []))
         self.dead_letters = [each for each in self.dead_letters if each.step != step.name]
         self.dead_letters += [
             DeadLetter(step.name, why, pa.Table.from_pylist([dict(row)])) for row, why in found.failures

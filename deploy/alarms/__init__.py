@@ -1,11 +1,14 @@
-"""Alarms: what a settings file says is one, and who is told.
+"""Alarms: what a settings file says is one, who is told, and what else leaves the lake.
 
-rules.py      the file's [[alarms]] and [to.NAME]
-limits.py     readings beyond a limit: a step with a memory over the lake
-silences.py   devices and sites that are silent, by what bridges hear now
-messages.py   which alarms there are now, and what is to be said of them
-sending.py    what waits for each receiver, and when it is sent
-receivers.py  mail, chat, HTTP, MQTT, Kafka, files and functions
-process.py    `edgewater alarms run`
-past.py       `edgewater alarms test`
+rules.py           reads the file into what `declared.py` and `hours.py` have
+limits.py          readings beyond a limit; `runs.py` judges one value
+silences.py        devices and sites that are silent, by what bridges hear now
+asked.py           alarms that are a query
+book.py            the alarms that there are, numbered, and what people say of them
+messages.py        what is to be said of them: the outbox
+results.py         rows of any table for a receiver
+home_assistant.py  last values for Home Assistant
+sending.py         when what waits is sent, by `receivers.py`
+process.py         `edgewater alarms run`
+past.py            `edgewater alarms test`
 """

@@ -1,7 +1,7 @@
 """`edgewater alarms test`: what the alarms of a file would have been over the rows that the lake has.
 
 Limits are judged by the code that judges them later. Silences are pauses between rows as they came: of a pipeline that
-was away nothing is known here, so its pauses count too.
+was away nothing is known here, so its pauses count too. Queries are asked as of now.
 
 **Delivery**: nothing is written and nobody is told. **Bounds**: the readings since the time that is asked for
 are read once for the limits, and once for each alarm of silence.
@@ -9,15 +9,14 @@ are read once for the limits, and once for each alarm of silence.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from datetime import datetime
+from collections import defaultdict
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from edgewater.clock import SystemClock
-from stream_jobs.worker.following import Follower
-
-from .limits import EVENTS, limits_job
-from .messages import Current
+from .asked import answer_of
+from .current import Current
+from .declared import Known
+from .limits import Limits
 from .rules import Rules
 
 if TYPE_CHECKING:
@@ -26,38 +25,25 @@ if TYPE_CHECKING:
 __all__ = ["past_alarms"]
 
 _PAUSES = """SELECT device, came, next_came FROM (
-    SELECT device, received_at AS came, lead(received_at) OVER (PARTITION BY device ORDER BY received_at) AS next_came,
-        max(received_at) OVER () AS newest
-    FROM readings WHERE received_at >= ?) WHERE coalesce(next_came, newest) - came > to_microseconds(?) ORDER BY came"""
+    SELECT device, came, lead(came) OVER (PARTITION BY device ORDER BY came) AS next_came, max(came) OVER () AS newest
+    FROM (SELECT DISTINCT device, received_at AS came FROM readings WHERE received_at >= ?))
+    QUALIFY epoch(coalesce(next_came, newest) - came)
+        > coalesce(?::DOUBLE, greatest(30, 4 * median(epoch(next_came - came)) OVER (PARTITION BY device)))"""
 
 
-def past_alarms(
-    lake: Commits, rules: Rules, known: Callable[[str], Mapping[str, str]], since: datetime
-) -> list[Current]:
+def past_alarms(lake: Commits, rules: Rules, known: Known, since: datetime) -> list[Current]:
     """Those that began with rows received from `since` on, as they began."""
-    found: list[Current] = []
-    job = limits_job(rules.alarms.values(), known, since)
-    if job is not None:
-        lasting: dict[tuple[str, str, str], dict[str, object]] = {}
-        for row in Follower(lake, job, SystemClock()).compute_all().results.get(EVENTS, []):
-            key = row["alarm"], row["device"], row["name"]
-            if row["event"] == "raised":
-                lasting[key] = row
-            else:
-                found.append(_limit(rules, lasting.pop(key), row["ts"]))
-        found += [_limit(rules, row, None) for row in lasting.values()]
-    snapshot = lake.snapshot()
+    snapshot, limits, now = lake.snapshot(), Limits(defaultdict(dict), since), datetime.now(UTC)
+    limits.use(rules.alarms.values(), known)
+    found = [one for judged in limits.look(snapshot, now) for one in judged.found]
     for alarm in rules.alarms.values():
-        if alarm.silent_s is not None and "readings" in snapshot.tables:
-            pauses = snapshot.query(_PAUSES, [since, int(alarm.silent_s * 1e6)]).arrow().to_pylist()
+        if alarm.kind == "asked":
+            found += answer_of(snapshot, alarm, known, now)
+        if alarm.kind == "silence" and "readings" in snapshot.tables:
+            pauses = snapshot.query(_PAUSES, [since, alarm.silent_s]).arrow().to_pylist()
             found += [
                 Current(alarm, row["device"], "", row["came"], row["next_came"])
                 for row in pauses
                 if alarm.watches(row["device"], known(row["device"]))
             ]
     return sorted(found, key=lambda one: one.since)
-
-
-def _limit(rules: Rules, raised: Mapping[str, object], until: datetime | None) -> Current:
-    alarm, device, name = rules.alarms[str(raised["alarm"])], str(raised["device"]), str(raised["name"])
-    return Current(alarm, device, name, raised["since"], until, raised["value"], raised["bound"])  # type: ignore[arg-type]

@@ -1,47 +1,63 @@
 """`edgewater alarms run`: judges what comes, and tells who is to know.
 
-**Delivery**: what is judged, what is to be said and what was sent is in the lake; killed at any moment it goes on from
-there. A file that is changed while it runs counts when it is whole. **Bounds**: one look every INTERVAL_S.
+**Delivery**: alarms, their messages and what is remembered are one transaction; killed at any moment it goes on from
+there. A file that is changed while it runs counts when it is whole. **Bounds**: a look when rows have come, and every
+INTERVAL_S.
 """
 
 from __future__ import annotations
 
 import logging
-import re
 import signal
 import threading
-from collections.abc import Mapping
+import time
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from deploy.stack.status_document import observe
-from deploy.stack.status_files import lake_of, look
-from edgewater.clock import SystemClock
-from edgewater.errors import RetryError, SettingsError, StopError
-from edgewater.status import StatusFile
-from lake.commits import Commits, open_commits
-from lake.pandas_later import pandas_later
-from lake.register import ALL, Entry, known_devices, registered
-from stream_jobs.worker.following import Follower
+import msgspec
+import pyarrow as pa
 
-from .limits import limits_job
-from .messages import Current, Messages, current_limits
-from .rules import Rules
+from deploy.stack.device_figures import with_all_devices
+from deploy.stack.status_document import observe
+from deploy.stack.status_files import look, opened_lake
+from edgewater.errors import RetryError, SettingsError
+from edgewater.status import StatusFile
+from lake.commits import Commits
+from lake.register import ALL, known_devices, register_version, registered
+from lake.snapshot import Snapshot
+from stream_jobs.following.stored_memory import StoredMemory
+from stream_jobs.jobs.job import DEFAULT_JOB
+
+from .alarm_table import ALARMS
+from .asked import Asked
+from .book import Book
+from .current import Current
+from .declared import Alarm
+from .home_assistant import HomeAssistant
+from .limits import Limits
+from .messages import Messages
+from .results import ROWS_MAX, SENT_ROWS, Results
+from .rules import HOME_ASSISTANT, Rules
 from .sending import Sender
-from .silences import Silences
+from .silences import Silences, deaf_parts
 
 __all__ = ["AlarmProcess", "run_alarms"]
 
 _log = logging.getLogger("edgewater.alarms")
 
 INTERVAL_S = 1.0
-_LOOKS = 5
-"""So many times in between it is looked whether rows have come."""
-_REGISTER_S = 30.0
-_PATTERN = re.compile(r"[*?\[]")
+DEAF = timedelta(minutes=1)
+FAILING = timedelta(minutes=5)
+"""After so long a part that hears nothing, and a receiver that fails, are alarms themselves."""
+_LOOKS = 10
+"""So many times in an interval it is looked whether rows have come."""
+_JOB = "edgewater_alarms"
 _PAST = timedelta(hours=1)
 """A first start judges readings from so long before."""
+_KEPT_S = 60.0
+_RULES_SHOWN = 100
 
 
 class AlarmProcess:
@@ -51,95 +67,190 @@ class AlarmProcess:
         self._file = file
         self._directory = directory
         self._lake = lake
-        self._messages = Messages(lake)
-        self._began = datetime.now(UTC)
-        self._entries: dict[str, Entry] = {}
-        self._register = known_devices({})
-        self._register_at: datetime | None = None
-        self._stamp = 0
-        self._seen: tuple[int, tuple[str, ...]] = 0, ()
-        self._messages.load(self._began)
-        self._use(Rules(file))
-        self._silences = Silences(self._messages.silences(self.rules))
+        self._stored = StoredMemory(lake, _JOB)
+        self._sender = Sender()
+        self._silences = Silences()
+        self._stamp = file.stat().st_mtime_ns
+        self.rules = Rules(file)
+        self._mistake = ""
+        self._is_loaded = False
+        self._now = self._began = self._heard_at = datetime.now(UTC)
+        self._seen: object = None
+        self._behind: tuple[datetime, dict[str, int]] | None = None
+        self._stack_at_s = self._kept_s = 0.0
 
-    def _use(self, rules: Rules) -> None:
-        self.rules = rules
-        self._stamp = self._file.stat().st_mtime_ns
-        self._sender = Sender(rules, self._messages)
-        self._limits: list[Current] = []
-        self._judged = -1
-        """The transaction with the results that `_limits` are of."""
-        named = {device for alarm in rules.alarms.values() for device in alarm.devices}
-        self._named = {device for device in named if not _PATTERN.search(device)}
-        job = limits_job(rules.alarms.values(), self._known, self._began - _PAST)
-        self._follower = None if job is None else Follower(self._lake, job, SystemClock())
+    def _load(self, now: datetime) -> None:
+        """Go on from what the lake has."""
+        stored, snapshot = self._stored.load(), self._stored.snapshot()
+        began = stored["process", "began"].get("began")
+        self._is_first = began is None
+        self._began = self._began if began is None else msgspec.msgpack.decode(began)
+        self._limits = Limits(stored, now - _PAST)
+        self._book = Book(snapshot, self._began, now)
+        self._messages = Messages(snapshot)
+        self._results = [Results(one) for one in self.rules.results]
+        self._register: object = None
+        self._people: int | None = None
 
-    def _known(self, device: str) -> Mapping[str, str]:
-        return self._register(device)
+    def _use_register(self, snapshot: Snapshot, now: datetime) -> None:
+        entries, rules = registered(snapshot), self.rules
+        self._register, self._known = register_version(snapshot), known_devices(entries)
+        self._expected = (entries.keys() - {ALL}).union(*(one.watches.named for one in rules.alarms.values()))
+        self._book.use(rules, self._known, now)
+        self._limits.use(rules.alarms.values(), self._known)
+        self._silences.go_on(self._book.lasting("silence"))
+        self._asked = Asked(self._book.lasting("asked"), now)
+        self._home = None
+        if rules.home_assistant is not None:
+            self._home = HomeAssistant(rules.home_assistant, rules.receivers[HOME_ASSISTANT].places[0], now)
 
     def look(self) -> None:
-        """Judge, keep what is to be said, and send what is due. RetryError: the lake cannot now."""
-        now = datetime.now(UTC)
-        self._reload()
-        if self._register_at is None or (now - self._register_at).total_seconds() > _REGISTER_S:
-            self._register_at = now
-            entries = registered(self._lake.snapshot())
-            if entries != self._entries:
-                self._entries, self._register = entries, known_devices(entries)
-        if self._follower is not None:
-            self._follower.look()
-        changed = self._judge(now)
-        silences = self._silences.look(
-            self._document(), self.rules.alarms.values(), self._known, (self._entries.keys() - {ALL}) | self._named
-        )
-        self._messages.make([*self._limits, *silences], self._known, now, self._began)
-        if changed:
-            of_limits = {name for name, one in self.rules.alarms.items() if one.silent_s is None}
-            self._messages.take_back(self._limits, of_limits, now)
-        self._sender.turn(now)
-
-    def _judge(self, now: datetime) -> bool:
-        """Read the alarms of limits where there are new results; whether there were."""
-        transaction = 0 if self._follower is None else self._follower.transaction
-        if transaction == self._judged:
-            return False
+        """Judge, store what is to be said, and begin to send what is due. RetryError: the lake cannot now."""
+        now = self._tick()
+        if self._has_new_rules() or not self._is_loaded:
+            self.close(0.0)
+            self._load(now)
+        self._stored.snapshot()  # what this process has stored is in each that follows
+        self._is_loaded = False  # after any failure it goes on from the lake
+        document = self._document() if time.monotonic() >= self._stack_at_s else None
         snapshot = self._lake.snapshot()
-        self._limits = current_limits(snapshot, self.rules, now)
-        if snapshot.transaction >= transaction:  # else its results are not visible yet
-            self._judged = transaction
-        return True
+        self._seen = snapshot.versions.get("readings"), snapshot.held_names
+        if register_version(snapshot) != self._register:
+            self._use_register(snapshot, now)
+        self._sender.collect(self._messages, now)
+        landed = None if document is None else self._judge_stack(document, snapshot, now)
+        for judged in self._limits.look(snapshot, landed):
+            self._book.judged(judged, now)
+        for results in self._results:
+            results.look(snapshot, self._messages, now)
+        if self._home is not None:
+            self._home.look(snapshot, self._known, self._messages, now)
+        self._store(everything=self._is_first)
+        self._sender.turn(self.rules, self._messages, self._book, self._tick())
+        self._is_loaded = True
+
+    def _tick(self) -> datetime:
+        """The time, which orders partial rows and so must not go back."""
+        self._now = max(datetime.now(UTC), self._now + timedelta.resolution)
+        return self._now
+
+    def _judge_stack(self, document: Mapping[str, Any], snapshot: Snapshot, now: datetime) -> datetime | None:
+        """What does not depend on new rows; until when rows have landed, where that is known."""
+        began_s, alarms, book = time.monotonic(), self.rules.alarms.values(), self._book
+        deaf = deaf_parts(document)
+        self._heard_at = self._heard_at if deaf else now
+        book.present("silence", self._silences.look(document, alarms, self._known, self._expected), now)
+        book.present("own", [*self._own(deaf, now)], now)
+        if self._people != snapshot.versions.get(ALARMS):
+            self._people = snapshot.versions.get(ALARMS)
+            book.hear_people(snapshot, now)
+        self._stack_at_s = began_s + INTERVAL_S * max(0.9, 10 * (time.monotonic() - began_s))
+        landed = None if deaf else self._landed(document, now)
+        if landed is not None and now - landed < DEAF:
+            book.present("asked", self._asked.look(snapshot, alarms, self._known, now), now)
+        return landed
+
+    def _landed(self, document: Mapping[str, Any], now: datetime) -> datetime | None:
+        """When the log ended where the workers are now; None while they are behind that."""
+        partitions = document["partitions"]
+        if not partitions or any(one["end"] is None for one in partitions.values()):
+            return None
+        at, ends = self._behind = self._behind or (now, {number: one["end"] for number, one in partitions.items()})
+        if any(one["offset"] < min(one["end"], ends.get(number, 0)) for number, one in partitions.items()):
+            return None
+        self._behind = None
+        return at
+
+    def _own(self, deaf: list[str], now: datetime) -> Iterator[Current]:
+        """That Edgewater cannot tell is told, too."""
+
+        def own(name: str, since: datetime, after: timedelta, rules: list[Alarm], why: str, but: str = "") -> Any:
+            if rules and (now - since >= after or (name, "", "", "") in self._book.open):
+                to = tuple(sorted({receiver for rule in rules for receiver in rule.to} - {but}))
+                to = tuple(receiver for receiver in to if not self.rules.receivers[receiver].over)
+                yield Current(Alarm(name=name, kind="own", to=to, text="{why}"), "", "", since, more={"why": why})
+
+        alarms = self.rules.alarms.values()
+        if deaf:
+            why = f"Nothing comes in through {', '.join(deaf)}: whether devices are silent is not known"
+            yield from own(
+                "Edgewater hears nothing", self._heard_at, DEAF, [a for a in alarms if a.kind == "silence"], why
+            )
+        for name, (since, reason) in self._sender.problems.items():
+            why = f"Alarms do not reach {name}: {reason}"
+            yield from own(
+                f"Edgewater cannot tell {name}", since, FAILING, [a for a in alarms if name in a.to], why, name
+            )
+
+    def _store(self, *, everything: bool) -> None:
+        """One transaction, where there is something to say, or it is time."""
+        now = self._tick()
+        self._messages.tell(self._book.events, self.rules.receivers, self._known, now)
+        self._book.events.clear()
+        appends = self._book.changes(now) | self._messages.changes(now)
+        through = [row for results in self._results for row in results.through]
+        is_due = len(through) >= ROWS_MAX or (through and time.monotonic() > self._kept_s + _KEPT_S)
+        # What follows from rows is found again after a kill, so it is stored seldom.
+        if not (appends or everything or is_due or time.monotonic() > self._kept_s + 10 * _KEPT_S):
+            return
+        if through:
+            appends[SENT_ROWS] = pa.Table.from_pylist(through)
+        self._stored.commit(
+            appends, {**self._limits.changes(), "process": {"began": msgspec.msgpack.encode(self._began)}}
+        )
+        self._kept_s, self._is_first = time.monotonic(), False
+        for results in self._results:
+            results.through.clear()
 
     def _document(self) -> Mapping[str, Any]:
-        return observe(look(self._directory, dict), None)
+        """The stack's status, with every device, and the `partitions` that workers land."""
+        now = look(self._directory, dict)
+        document = observe(now, None)
+        if any(one.kind == "silence" for one in self.rules.alarms.values()):
+            document["devices"] = with_all_devices(now, document["devices"])
+        running = [now.files[one["name"]] for one in document["processes"] if one["state"] == "running"]
+        landing = [file["partitions"] for file in running if file.get("job") == DEFAULT_JOB]
+        return {**document, "partitions": {number: one for each in landing for number, one in each.items()}}
 
-    def _reload(self) -> None:
+    def _has_new_rules(self) -> bool:
         try:
-            if self._file.stat().st_mtime_ns != self._stamp:
-                self._use(Rules(self._file))
-                _log.info("%s was changed: %d alarms", self._file, len(self.rules.alarms))
+            before, self._stamp = self._stamp, self._file.stat().st_mtime_ns
+            if before == self._stamp:
+                return False
+            self.rules, self._mistake = Rules(self._file), ""
         except (SettingsError, OSError) as error:
-            self._stamp = self._file.stat().st_mtime_ns if self._file.exists() else self._stamp
-            _log.error("the alarms stay as they were: %s", error)
+            before_mistake, self._mistake = self._mistake, f"its file to be mended; alarms stay as they were: {error}"
+            if before_mistake != self._mistake:
+                _log.error("the alarms stay as they were: %s", error)
+            return False
+        _log.info("%s was changed: %d alarms", self._file, len(self.rules.alarms))
+        return True
 
     def has_news(self) -> bool:
-        """Whether rows have come since this was asked."""
+        """Whether readings have come since the last look."""
         snapshot = self._lake.snapshot()
-        before, self._seen = self._seen, (snapshot.transaction, snapshot.held_names)
-        return self._seen != before
+        return self._seen != (snapshot.versions.get("readings"), snapshot.held_names)
 
     def fields(self) -> dict[str, Any]:
-        """For the status."""
-        problems = self._sender.problems
+        """For the status, after a look."""
+        problems = [f"[to.{name}]: {why}" for name, (_, why) in self._sender.problems.items()]
+        problems += [self._mistake, *self._asked.problems.values(), *(one.problem for one in self._results)]
+        rules = [*self.rules.alarms.values()][:_RULES_SHOWN]
         return {
             "alarms_watched": len(self.rules.alarms),
-            "messages_waiting": len(self._messages.waiting),
-            "waiting_for": "; ".join(f"[to.{name}]: {why}" for name, why in problems.items()),
+            "alarms_open": len(self._book.open),
+            "messages_waiting": sum(map(len, self._messages.waiting.values())),
+            "waiting_for": "; ".join(filter(None, problems))[:2000],
+            "rules": [[text[:100] for text in (one.name, one.condition, ", ".join(one.to))] for one in rules],
         }
 
-    def close(self) -> None:
-        """Keep what the limits' runs are."""
-        if self._follower is not None:
-            self._follower.close()
+    def close(self, timeout_s: float = 3.0) -> None:
+        """Wait for what is being sent, and store how far everything is. RetryError."""
+        if self._is_loaded:
+            self._is_loaded = False
+            self._sender.wait(timeout_s)
+            self._sender.collect(self._messages, self._tick())
+            self._store(everything=True)
 
 
 def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
@@ -148,29 +259,28 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
     Rules(file)  # before anything is opened
-    pandas_later()
-    try:
-        place = lake_of(directory, look(directory, dict))
-    except StopError:
-        place = str(directory)
-    status = StatusFile(run_dir, "alarms")
-    with open_commits(place, create=run_dir is not None) as lake:
+    status, fields = StatusFile(run_dir, "alarms"), dict[str, Any]()
+    with opened_lake(directory, create=run_dir is not None) as lake:
         process = AlarmProcess(file, directory, lake)
-        problem = ""
+        failed_s = None
         while not stopping.is_set():
             try:
                 process.look()
-                problem = ""
+                failed_s, fields = None, process.fields()
+                status.write(**fields, state="waiting" if fields["waiting_for"] else "running")
+                for _ in range(_LOOKS):
+                    if stopping.wait(INTERVAL_S / _LOOKS) or process.has_news():
+                        break
             except RetryError as error:
-                if str(error) != problem:
+                # For a moment that is usual: another process publishes what this one has committed.
+                failed_s = failed_s or time.monotonic()
+                lasts = time.monotonic() > failed_s + 2 * INTERVAL_S
+                if lasts and str(error) != fields.get("waiting_for"):
                     _log.warning("alarms wait: %s", error)
-                problem = str(error)
-            fields = process.fields()
-            waits = problem or fields["waiting_for"]
-            status.write(**{**fields, "state": "waiting" if waits else "running", "waiting_for": waits})
-            for _ in range(_LOOKS):
-                if stopping.wait(INTERVAL_S / _LOOKS) or process.has_news():
-                    break
+                    fields["waiting_for"] = str(error)
+                if lasts:
+                    status.write(**fields, state="waiting")
+                stopping.wait(INTERVAL_S if lasts else INTERVAL_S / _LOOKS)
         process.close()
     status.write(state="stopped")
     return 0

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import functools
 import hashlib
 import hmac
 import json
+import logging
 import re
 import smtplib
 import ssl
@@ -19,21 +21,45 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from email.message import EmailMessage
+from email.utils import format_datetime
 from pathlib import Path
 from typing import Any
 
-from edgewater.errors import RejectError, StopError
+from edgewater.errors import EdgewaterError, RejectError, StopError
+from edgewater.listening import is_loopback
 from edgewater.mqtt_url import parse_mqtt_url
 
+from .declared import Receiver, filled, secret
 from .messages import Message
-from .rules import Receiver, Rules, secret
+from .rules import Rules
 
-__all__ = ["deliver", "topic_of"]
+__all__ = ["SENT", "LaterError", "deliver", "reason_of", "topic_of"]
 
 TIMEOUT_S = 10.0
 SENT = "sent"
 _REFUSED = (400, 413, 422)
+_MARK_UP = re.compile(r"[@<]|\](?=\()")
+"""With which chat services begin mentions and links also in plain text; a space without width parts them."""
 _IN_TOPICS = re.compile(r"[/+#\x00-\x1f]")
+
+
+class LaterError(StopError):
+    """A server has failed, and may have said when to come again."""
+
+    def __init__(self, status: int, retry_after: str) -> None:
+        super().__init__(f"answers {status}")
+        self.after_s = float(retry_after) if retry_after.isdecimal() else 0.0
+
+
+def reason_of(error: BaseException) -> str:
+    """Why a try failed, without the words of libraries: they may have the address, which is a secret."""
+    if isinstance(error, urllib.error.URLError) and isinstance(error.reason, OSError):
+        return reason_of(error.reason)
+    if isinstance(error, (EdgewaterError, smtplib.SMTPException)):
+        return str(error)
+    if isinstance(error, TimeoutError):
+        return "it does not answer in time"
+    return getattr(error, "strerror", None) or f"it cannot be spoken to ({type(error).__name__})"
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
@@ -51,7 +77,7 @@ def deliver(rules: Rules, receiver: Receiver, messages: Sequence[Message]) -> It
         return
     if receiver.is_person or receiver.kind == "python":
         if receiver.kind == "python":
-            _call(rules, receiver, [_document(one) for one in messages])
+            _call(rules, receiver, [_document(receiver, one) for one in messages])
         else:
             text = "\n".join(one.fields["text"] for one in messages)
             _mail(rules.mail, receiver, messages, text) if receiver.kind == "mail" else _chat(receiver, text)
@@ -60,23 +86,31 @@ def deliver(rules: Rules, receiver: Receiver, messages: Sequence[Message]) -> It
         yield from _ONE_BY_ONE[receiver.kind](receiver, messages)
 
 
-def _document(message: Message) -> dict[str, str]:
-    known = {name: value for name, value in message.fields.items() if name != "answer"}
-    return {"id": message.id, "time": message.made_at.isoformat(), **known}
+def _document(receiver: Receiver, message: Message) -> Any:
+    fields = {"id": message.id, "time": message.made_at.isoformat(), **message.fields}
+    if receiver.json is not None:
+        return _own_form(receiver.json, fields)
+    return fields if message.document is None else message.document
+
+
+def _own_form(value: Any, fields: Mapping[str, str]) -> Any:
+    if isinstance(value, Mapping):
+        return {key: _own_form(one, fields) for key, one in value.items()}
+    if isinstance(value, list):
+        return [_own_form(one, fields) for one in value]
+    return filled(value, fields, str) if isinstance(value, str) else value
 
 
 def _content(receiver: Receiver, message: Message) -> bytes:
     """JSON, or the receiver's own words for the beginning and the end."""
     if receiver.text or receiver.over:
         return (receiver.text if message.fields["event"] in ("raised", "try") else receiver.over).encode()
-    return json.dumps(_document(message), ensure_ascii=False).encode()
+    return json.dumps(_document(receiver, message), default=str, ensure_ascii=False).encode()
 
 
 def topic_of(pattern: str, fields: Mapping[str, str]) -> str:
     """`pattern` with the fields that it names, in which nothing parts a topic."""
-    for name in ("device", "reading", "alarm", "site"):
-        pattern = pattern.replace(f"{{{name}}}", _IN_TOPICS.sub("-", fields[name]))
-    return pattern
+    return filled(pattern, fields, lambda text: _IN_TOPICS.sub("-", text))
 
 
 # Programs: one message at a time
@@ -105,7 +139,8 @@ def _post_one(url: str, identifier: str, content: bytes, key: str) -> None:
     at = str(int(time.time()))
     headers = {"Content-Type": "application/json", "webhook-id": identifier, "webhook-timestamp": at}
     if key:
-        signed = hmac.digest(key.encode(), f"{identifier}.{at}.".encode() + content, hashlib.sha256)
+        raw = base64.b64decode(key.removeprefix("whsec_") + "==") if key.startswith("whsec_") else key.encode()
+        signed = hmac.digest(raw, f"{identifier}.{at}.".encode() + content, hashlib.sha256)
         headers["webhook-signature"] = f"v1,{base64.b64encode(signed).decode()}"
     if not url.startswith(("http://", "https://")):
         raise StopError("its address is no http:// or https:// URL")
@@ -114,9 +149,10 @@ def _post_one(url: str, identifier: str, content: bytes, key: str) -> None:
         with _opener.open(request, timeout=TIMEOUT_S):
             return
     except urllib.error.HTTPError as error:
+        error.close()
         if error.code in _REFUSED:
             raise RejectError(f"refused with {error.code}") from None
-        raise StopError(f"answers {error.code}") from None
+        raise LaterError(error.code, error.headers.get("Retry-After", "")) from None
 
 
 def _publish(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
@@ -131,13 +167,15 @@ def _publish(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
     try:
         for message in messages:
             for place in receiver.places:
-                topic = topic_of(place, message.fields)
+                topic = message.topic or topic_of(place, message.fields)
                 # A state is kept for who comes later, an event is not.
-                sent = client.publish(topic, _content(receiver, message), qos=1, retain=bool(receiver.over))
+                sent = client.publish(
+                    topic, _content(receiver, message), qos=1, retain=bool(receiver.over or message.topic)
+                )
                 with contextlib.suppress(RuntimeError, ValueError):  # not connected any more: told below
                     sent.wait_for_publish(TIMEOUT_S)
                 if not sent.is_published():
-                    raise StopError(f"{address} does not take it")
+                    raise StopError("the broker does not take it")
             yield SENT
     finally:
         client.disconnect()
@@ -170,7 +208,7 @@ _ONE_BY_ONE = {"file": _append, "http": _post, "mqtt": _publish, "kafka": _produ
 # Together
 
 
-def _call(rules: Rules, receiver: Receiver, documents: list[dict[str, str]]) -> None:
+def _call(rules: Rules, receiver: Receiver, documents: list[dict[str, Any]]) -> None:
     try:
         rules.functions[receiver.name](documents)
     except Exception as error:
@@ -180,15 +218,19 @@ def _call(rules: Rules, receiver: Receiver, documents: list[dict[str, str]]) -> 
 def _mail(settings: Mapping[str, str], receiver: Receiver, messages: Sequence[Message], text: str) -> None:
     mail = EmailMessage()
     mail["From"], mail["To"] = settings["from"], ", ".join(receiver.places)
-    first = messages[0].fields["text"]
+    first = " ".join(messages[0].fields["text"].split())
+    mail["Date"] = format_datetime(messages[-1].made_at)
     mail["Subject"] = first if len(messages) == 1 else f"{len(messages)} alarms: {first}"
     mail["Message-ID"] = f"<{messages[0].id}-{len(messages)}@edgewater>"
     mail.set_content(text)
     host, _, port = settings["server"].partition(":")
-    with smtplib.SMTP(host, int(port or 587), timeout=TIMEOUT_S) as server:
+    # A password goes to no server but the one that was named. Without one, any encryption is better than none.
+    context = ssl.create_default_context() if "user" in settings and not is_loopback(host) else None
+    connect: Any = functools.partial(smtplib.SMTP_SSL, context=context) if port == "465" else smtplib.SMTP
+    with connect(host, int(port or 587), timeout=TIMEOUT_S) as server:
         server.ehlo()
-        if server.has_extn("starttls"):
-            server.starttls()
+        if port != "465" and (context is not None or server.has_extn("starttls")):
+            server.starttls(context=context)
         if "user" in settings:
             server.login(settings["user"], secret(settings.get("password", "")))
         server.send_message(mail)
@@ -196,12 +238,13 @@ def _mail(settings: Mapping[str, str], receiver: Receiver, messages: Sequence[Me
 
 def _chat(receiver: Receiver, text: str) -> None:
     try:
-        import apprise  # type: ignore[import-not-found]  # not everybody needs it
+        import apprise  # not everybody needs it
     except ModuleNotFoundError:
-        raise StopError("chat services need apprise; install it: pip install apprise") from None
-    service = apprise.Apprise()
+        raise StopError("chat services need apprise; install it: pip install 'edgewater[chat]'") from None
+    logging.getLogger("apprise").disabled = True  # it would log addresses
+    service = apprise.Apprise(asset=apprise.AppriseAsset(http_redirects=False))
     for place in receiver.places:
         if not service.add(secret(place)):
             raise StopError("its address is none that apprise knows")
-    if not service.notify(body=text, body_format=apprise.NotifyFormat.TEXT):
+    if not service.notify(body=_MARK_UP.sub("\\g<0>\u200b", text), body_format=apprise.NotifyFormat.TEXT):
         raise StopError("the service did not take it")

@@ -1,14 +1,17 @@
-"""`edgewater alarms check|test|try|run|list`."""
+"""`edgewater alarms check|test|try|run|list|confirm|mute`."""
 
 from __future__ import annotations
 
 import argparse
+import getpass
+import secrets
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 from deploy.stack.directory import DIRECTORY_DEFAULT
+from deploy.stack.status_files import opened_lake
 from edgewater.errors import RejectError, SettingsError, StopError
 
 __all__ = ["add_alarms_commands"]
@@ -25,7 +28,9 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
         commands, "test", _test, "what would have been an alarm, over rows that the lake has; tells nobody",
         " --since '7 days'",
     )  # fmt: skip
-    past.add_argument("--since", default="1 day", metavar="TIME", help="'3 h', '7 days' or 2026-01-01 (default: 1 day)")
+    past.add_argument(
+        "--since", default="1 day", metavar="TIME", help="'3 h', '7 days', yesterday or 2026-01-01 (default: 1 day)"
+    )
     test = _command(commands, "try", _try, "send a message to a receiver, as an alarm would", " shift")
     test.add_argument("receiver", help="NAME of [to.NAME]")
     run = _command(
@@ -33,8 +38,18 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
         " --config plant.toml --dir edgewater-data",
     )  # fmt: skip
     run.add_argument("--run-dir", type=Path, help="directory for the status file")
-    told = _command(commands, "list", _list, "the alarms of the last day, and what was sent", "", config=False)
-    for each in (past, run, told):
+    told = _command(
+        commands, "list", _list, "open alarms and those of the last day, and who was told", "", config=False
+    )
+    confirm = _command(
+        commands, "confirm", _confirm, "say that you have an alarm", " 17 --note 'on my way'", config=False
+    )
+    confirm.add_argument("--note", default="", help="for the others")
+    mute = _command(commands, "mute", _mute, "hold back what people would hear of it", " 17 --for 8h", config=False)
+    mute.add_argument("--for", dest="time", default="8h", help="how long (default: %(default)s); 0s ends it")
+    for each in (confirm, mute):
+        each.add_argument("number", type=int, help="as `edgewater alarms list` has it")
+    for each in (past, run, told, confirm, mute):
         each.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory")
 
 
@@ -58,8 +73,9 @@ def _check(arguments: argparse.Namespace) -> int:
     rules = Rules(arguments.config)
     print(f"{len(rules.alarms)} alarms tell {len(rules.receivers)} receivers")
     for alarm in rules.alarms.values():
-        what = f"silent for {alarm.silent_s:g} s" if alarm.silent_s is not None else alarm.reading
-        print(f"  {alarm.name}: {what}, tells {', '.join(alarm.to) or 'nobody'}")
+        print(f"  {alarm.name}: {alarm.condition}, tells {', '.join(alarm.to) or 'nobody'}")
+    for result in rules.results:
+        print(f"  rows of {result.table} go to {result.receiver}")
     return 0
 
 
@@ -67,16 +83,15 @@ def _test(arguments: argparse.Namespace) -> int:
     from deploy.alarms.past import past_alarms
     from deploy.alarms.rules import Rules
     from lake.cli.lake_command import print_table
-    from lake.commits import open_commits
     from lake.register import known_devices, registered
 
     rules = Rules(arguments.config)
-    with open_commits(arguments.dir) as lake:
+    with opened_lake(arguments.dir) as lake:
         known = known_devices(registered(lake.snapshot()))
         found = past_alarms(lake, rules, known, _since(arguments.since))
     rows = [
         {
-            "since": one.since, "until": one.until, "text": one.text("raised", known(one.device)),
+            "since": one.since, "until": one.until, "text": one.words(known(one.device), rules.zone)[0],
             "to": ", ".join(one.alarm.to),
         }
         for one in found[:_SHOWN_MAX]
@@ -90,30 +105,30 @@ def _test(arguments: argparse.Namespace) -> int:
 
 
 def _since(text: str) -> datetime:
-    from lake.snapshot import moment
+    from lake.cli.since import parsed_since
     from stream_jobs.jobs.keyed import seconds_of
 
     try:
         return datetime.now(UTC) - timedelta(seconds=seconds_of(text))
     except RejectError:
-        return moment(text)
+        return parsed_since(text, datetime.now(UTC))
 
 
 def _try(arguments: argparse.Namespace) -> int:
-    from deploy.alarms.messages import Message
-    from deploy.alarms.receivers import deliver
+    from deploy.alarms.messages import FIELDS, Message
+    from deploy.alarms.receivers import deliver, reason_of
     from deploy.alarms.rules import Rules
 
     rules = Rules(arguments.config)
     if arguments.receiver not in rules.receivers:
         raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {', '.join(rules.receivers) or 'none'}")
-    fields = dict.fromkeys(("device", "site", "reading", "since", "severity", "answer"), "")
+    fields = dict.fromkeys(FIELDS, "")
     fields |= {"alarm": "try", "event": "try", "text": "Edgewater can reach you: alarms will come like this."}
-    message = Message("try-0", arguments.receiver, datetime.now(UTC), fields)
+    message = Message(f"try-{secrets.token_hex(8)}", arguments.receiver, datetime.now(UTC), fields)
     try:
         [answer] = deliver(rules, rules.receivers[arguments.receiver], [message])
     except Exception as error:  # noqa: BLE001 - whatever a server or its library says is the answer
-        raise StopError(f"[to.{arguments.receiver}]: {str(error) or type(error).__name__}") from None
+        raise StopError(f"[to.{arguments.receiver}]: {reason_of(error)}") from None
     print(f"{answer} to {arguments.receiver}" if answer == "sent" else f"{arguments.receiver}: {answer}")
     return 0
 
@@ -125,17 +140,30 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    from deploy.alarms.messages import MESSAGES
+    from deploy.alarms.alarm_table import listed
     from lake.cli.lake_command import print_table
-    from lake.commits import open_commits
 
-    with open_commits(arguments.dir) as lake:
-        snapshot = lake.snapshot()
-        if MESSAGES not in snapshot.tables:
-            print("nobody was told of anything yet")
-            return 0
-        since = datetime.now(UTC) - timedelta(days=1)
-        sql = f"SELECT made_at, text, receiver, coalesce(answer, 'waits') AS answer FROM {MESSAGES} WHERE made_at > ? ORDER BY made_at"  # noqa: S608, E501
-        rows = snapshot.query(sql, [since]).dicts()
-    print_table(rows, "nothing in the last day")
+    with opened_lake(arguments.dir) as lake:
+        rows = listed(lake.snapshot(), datetime.now(UTC) - timedelta(days=1))
+    shown = ("alarm", "state", "since", "text", "told", "confirmed_by")
+    print_table([{name: row[name] for name in shown} for row in rows], "no alarm is open, and none was in the last day")
+    return 0
+
+
+def _confirm(arguments: argparse.Namespace) -> int:
+    from deploy.alarms.alarm_table import confirm
+
+    with opened_lake(arguments.dir) as lake:
+        confirm(lake, arguments.number, getpass.getuser(), arguments.note)
+    print(f"alarm {arguments.number} is confirmed")
+    return 0
+
+
+def _mute(arguments: argparse.Namespace) -> int:
+    from deploy.alarms.alarm_table import mute
+    from stream_jobs.jobs.keyed import seconds_of
+
+    with opened_lake(arguments.dir) as lake:
+        mute(lake, arguments.number, seconds_of(arguments.time))
+    print(f"alarm {arguments.number} is muted for {arguments.time}")
     return 0

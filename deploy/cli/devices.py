@@ -77,9 +77,13 @@ def _print(devices: list[dict[str, Any]], now_s: float) -> None:
         )
     if not any(row[-1] for row in rows[1:]):
         rows = [row[:-1] for row in rows]
-    whole = [True, True, True, False, False][: len(rows[0])]
+    for key in ("site", "name"):
+        cells = [escaped(one.get("register", {}).get(key, "")) for one in devices[:DEVICES_SHOWN]]
+        if any(cells):
+            rows = [[row[0], cell, *row[1:]] for row, cell in zip(rows, [key.upper(), *cells], strict=True)]
+    whole = [head in ("DEVICE", "SEEN", "ROWS") for head in rows[0]]
     text = table_lines(
-        rows, [False, False, True, False, False], width=terminal_width(), whole=whole, ellipsis=ellipsis()
+        rows, [head == "ROWS" for head in rows[0]], width=terminal_width(), whole=whole, ellipsis=ellipsis()
     )
     print("\n".join(text.lines))
 

@@ -9,12 +9,13 @@ import argparse
 import csv
 import difflib
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from deploy.stack.directory import DIRECTORY_DEFAULT
+from deploy.stack.status_files import opened_lake
 from edgewater.errors import LimitError, RejectError, quoted
 from edgewater.limits import MIB
 
@@ -65,14 +66,8 @@ def _command(commands: Any, name: str, run: Any, told: str, examples: str) -> ar
     return parser
 
 
-def _opened(arguments: argparse.Namespace) -> Commits:
-    from lake.commits import open_commits
-
-    return open_commits(arguments.dir)
-
-
 def _set(arguments: argparse.Namespace) -> int:
-    from lake.register import ALL, change
+    from lake.register import change
 
     changes = {}
     for text in arguments.changes:
@@ -80,25 +75,27 @@ def _set(arguments: argparse.Namespace) -> int:
         if not equals:
             raise RejectError(f"{quoted(text)} has no value; write KEY=VALUE, like site=north")
         changes[key.strip()] = value.strip()
-    with _opened(arguments) as lake:
-        if arguments.device != ALL:
-            _check_known(lake, [arguments.device], arguments.new)
+    with opened_lake(arguments.dir) as lake:
+        _check_known(lake, {arguments.device: ""}, arguments.new)
         change(lake, {arguments.device: changes}, datetime.now(UTC))
     print(f"{arguments.device}: {len(changes)} {'change' if len(changes) == 1 else 'changes'}")
     return 0
 
 
-def _check_known(lake: Commits, devices: Iterable[str], new: bool, where: str = "") -> None:
-    from lake.register import registered
+def _check_known(lake: Commits, devices: Mapping[str, str], new: bool) -> None:
+    """RejectError: one of `devices`, each with where it was written, is neither registered nor has sent anything."""
+    from lake.register import ALL, registered
 
     if new:
         return
     snapshot = lake.snapshot()
-    known = {*snapshot.devices(), *registered(snapshot)}
-    for device in devices:
+    known = {ALL, *registered(snapshot, next(iter(devices)) if len(devices) == 1 else None)}
+    if not devices.keys() <= known:
+        known |= {*snapshot.devices()}
+    for device, where in devices.items():
         if device in known:
             continue
-        near = difflib.get_close_matches(device, known, n=1)
+        near = difflib.get_close_matches(device, {*known, *registered(snapshot)}, n=1)
         meant = f"; did you mean {near[0]}?" if near else ";"
         if where and _DATE.fullmatch(device):
             meant = "; did a spreadsheet make a date of its name? Import that column as text."
@@ -111,10 +108,10 @@ def _show(arguments: argparse.Namespace) -> int:
     from edgewater.text_tables import escaped
     from lake.register import registered
 
-    with _opened(arguments) as lake:
-        entry = registered(lake.snapshot()).get(arguments.device)
+    with opened_lake(arguments.dir) as lake:
+        entry = registered(lake.snapshot(), arguments.device).get(arguments.device)
         if entry is None:
-            _check_known(lake, [arguments.device], new=False)
+            _check_known(lake, {arguments.device: ""}, new=False)
     lines = [f"{escaped(key)}={escaped(value)}" for key, value in (entry.values if entry else {}).items()]
     print("\n".join(lines) or f"nothing is registered of {escaped(arguments.device)}")
     return 0
@@ -123,7 +120,7 @@ def _show(arguments: argparse.Namespace) -> int:
 def _export(arguments: argparse.Namespace) -> int:
     from lake.register import PLAIN, Entry, registered
 
-    with _opened(arguments) as lake:
+    with opened_lake(arguments.dir) as lake:
         snapshot = lake.snapshot()
         found: dict[str, Entry] = {name: Entry() for name in snapshot.devices()} | registered(snapshot)
     keys = dict.fromkeys([*PLAIN, *sorted({key for entry in found.values() for key in entry.values})])
@@ -147,10 +144,10 @@ def _import(arguments: argparse.Namespace) -> int:
 
     path: Path = arguments.file
     lines = _lines(path)
-    with _opened(arguments) as lake:
+    with opened_lake(arguments.dir) as lake:
         known = registered(lake.snapshot())
+        _check_known(lake, {row["device"]: f"{path}:{line}: " for line, row in lines}, arguments.new)
         for line, row in lines:
-            _check_known(lake, [row["device"]], arguments.new, f"{path}:{line}: ")
             _check_unchanged(f"{path}:{line}: ", row, known.get(row["device"]))
         changes = {row["device"]: _differing(row, known.get(row["device"])) for _, row in lines}
         changed = {device: values for device, values in changes.items() if values}

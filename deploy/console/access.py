@@ -107,6 +107,8 @@ class Access:
             session = self._session(token)
             await _answer(send, 200, {"user": session and session.name, "role": role})
         else:
+            session = self._session(token)
+            scope["user"] = session.name if session else "somebody at the console"
             await app(scope, receive, self._while_signed_in(token, send) if needed else send)
 
     # Who it is

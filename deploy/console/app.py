@@ -7,6 +7,7 @@
     GET  /api/values            of the same devices: their last numbers, by the names of their readings
     GET  /api/device            ?id=
     GET  /api/series            ?device= &from= &to= &points= &name= (Unix seconds)
+    GET  /api/alarms            open ones, those of the last 30 days, and the rules
     GET  /api/jobs              jobs, and dead letters by their reason
     GET  /api/letter            ?id= of a dead letter: as it came
     GET  /api/tables            tables and their columns
@@ -15,6 +16,8 @@
 
 What changes something is a POST below /api/do/:
 
+    POST /api/do/confirm, mute  {"alarm": number}
+    POST /api/do/register       {"device": ..., "values": {"site": ...}}
     POST /api/do/file           {"name": ..., "bytes": ...}: a place for a file, as {"id": ...}
     POST /api/do/file/ID        the file; then it is read
     POST /api/do/plan/ID        {"device": ..., "options": {...}}: it is read again, so
@@ -30,9 +33,11 @@ import asyncio
 import json
 import threading
 from collections.abc import AsyncIterator, Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
+import msgspec
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import ClientDisconnect, Request
@@ -40,7 +45,7 @@ from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from deploy.stack.status_files import lake_of, look
+from deploy.stack.status_files import lake_of, look, read_parts
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quoted
 
 from .guard import Guard
@@ -78,6 +83,8 @@ class Console:
             Route("/api/values", self._values),
             Route("/api/device", self._device),
             Route("/api/series", self._series),
+            Route("/api/alarms", self._alarms),
+            *(Route(f"/api/do/{what}", self._change, methods=["POST"]) for what in ("confirm", "mute", "register")),
             Route("/api/jobs", self._jobs),
             Route("/api/letter", self._letter),
             Route("/api/tables", self._tables),
@@ -161,7 +168,26 @@ class Console:
         start_s, end_s = _number(request, "from"), _number(request, "to")
         points = int(_number(request, "points", POINTS_MAX))
         found = series(self._snapshot(), asked.get("device", ""), start_s, end_s, points, asked.getlist("name"))
-        return JSONResponse(found)
+        units = self._devices.units(asked.get("device", ""))
+        return JSONResponse({**found, "units": units} if units else found)
+
+    def _alarms(self, _: Request) -> Response:
+        from deploy.alarms.alarm_table import LISTED_MAX, listed
+
+        files, alive = read_parts(self._watch.directory)
+        alarms = listed(self._snapshot(), datetime.now(UTC) - timedelta(days=30))
+        found = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": alive.get("alarms", False)}
+        content = msgspec.json.encode({**found, "rules": files.get("alarms", {}).get("rules", [])})
+        return Response(content, media_type="application/json")
+
+    async def _change(self, request: Request) -> Response:
+        from .changes import make_change
+
+        what = request.url.path.rpartition("/")[2]
+        await run_in_threadpool(make_change, self._watch.directory, what, await _body(request), request.scope["user"])
+        if what == "register":
+            await run_in_threadpool(self._devices.forget)
+        return JSONResponse({})
 
     def _jobs(self, _: Request) -> Response:
         from .put_aside import letters_by_reason

@@ -63,7 +63,10 @@ class KnownDevices:
             known, began_s = self._known, time.monotonic()
             if known is None or began_s >= known.until_s:
                 found, since = device_list(self._directory)
-                texts = [" ".join([one["device"], *one["readings"]]).casefold() for one in found]
+                texts = [
+                    " ".join([one["device"], *one["readings"], *one.get("register", {}).values()]).casefold()
+                    for one in found
+                ]
                 ended_s = time.monotonic()
                 known = self._known = _Known(
                     {one["device"]: one for one in found},
@@ -94,6 +97,17 @@ class KnownDevices:
             "states": {name: len(found) for name, found in states.items()},
             "since": known.since,
         }
+
+    def forget(self) -> None:
+        """The register has changed."""
+        with self._lock:
+            self._known = None
+
+    def units(self, name: str) -> dict[str, str]:
+        """Of the readings of the device called `name`, by the last list."""
+        known = self._known
+        registered = {} if known is None else known.devices.get(name, {}).get("register", {})
+        return {key.removesuffix(".unit"): value for key, value in registered.items() if key.endswith(".unit")}
 
     def one(self, name: str) -> dict[str, Any] | None:
         """The device called `name`."""

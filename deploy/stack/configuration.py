@@ -49,8 +49,8 @@ class Configuration:
 
     @property
     def alarms(self) -> bool:
-        """Whether it says what is an alarm."""
-        return bool(self._tables.get("alarms"))
+        """Whether it says what is an alarm, or what else goes out."""
+        return any(self._tables.get(name) for name in ("alarms", "results", "home_assistant"))
 
     @property
     def own_broker(self) -> bool:

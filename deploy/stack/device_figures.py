@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
+
+from edgewater.status import read_status
 
 from .part_health import agent_problem
 from .status_values import DEVICES, File, Observed, as_mappings, as_number, as_text, as_whole
 
-__all__ = ["device_figures"]
+__all__ = ["device_figures", "with_all_devices"]
 
 
 def device_figures(now: Observed) -> dict[str, Any]:
@@ -28,6 +31,29 @@ def device_figures(now: Observed) -> dict[str, Any]:
             _add_agent(shown, name, file)
     counts["known"] = max(counts["known"], len(shown))
     return {**counts, "devices": list(shown.values())}
+
+
+def with_all_devices(now: Observed, figures: dict[str, Any]) -> dict[str, Any]:
+    """`figures` with every device that is heard, as its part has it, and `at`: the time of the oldest list."""
+    from stream_jobs.bridge.device_files import ALL_BYTES_MAX, ALL_DEVICES
+
+    folder = Path(now.directory, "run", ALL_DEVICES)
+    folder.mkdir(exist_ok=True)
+    heard: list[File] = []
+    at_s, missing = now.at_s, 0
+    for name, file in now.files.items():
+        if not name.endswith(DEVICES) or not now.alive.get(name):
+            continue
+        listed: File = file
+        if as_whole(file.get("known")) > len(file["devices"]):
+            every = read_status(folder, name, ALL_BYTES_MAX) or {}
+            listed = every if every.get("pid") == file["pid"] else file
+            missing += listed is file
+        heard += [*listed["devices"], *file["devices"]]
+        at_s = min(at_s, listed["at"])
+    usual = {"ended": False, "silent": False, "regular": False, "usual_s": 0}
+    newest = {one["device"]: {**usual, **one} for one in sorted(heard, key=lambda one: one["seen_at"])}
+    return {**figures, "at": at_s, "known": len(newest) + missing, "devices": [*newest.values()]}
 
 
 def _device(one: File, part: str) -> dict[str, Any]:

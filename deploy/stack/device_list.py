@@ -19,18 +19,21 @@ def device_list(directory: Path) -> tuple[list[dict[str, Any]], datetime | None]
     import lake
     from lake.layout import IDENTITY
     from lake.pandas_later import pandas_later
+    from lake.register import ALL, Entry, known_devices, registered
     from lake.seen_devices import SeenDevice, seen_devices
 
     now = look(directory, dict)
     heard = {one["device"]: one for one in observe(now, None)["devices"]["devices"]}
     place = lake_of(directory, now)
     landed: dict[str, SeenDevice] = {}
+    entries: dict[str, Entry] = {}
     since = None
     if "://" in place or (Path(place) / IDENTITY).exists():
         pandas_later()
-        landed, since = seen_devices(lake.open(place).snapshot())
-    found = []
-    for name in sorted({*heard, *landed} - {""}):
+        snapshot = lake.open(place).snapshot()
+        (landed, since), entries = seen_devices(snapshot), registered(snapshot)
+    found, known = list[dict[str, Any]](), known_devices(entries)
+    for name in sorted({*heard, *landed, *entries} - {"", ALL}):
         live, stored = heard.get(name), landed.get(name)
         last = None if stored is None or stored.last_at is None else stored.last_at.timestamp()
         found.append(
@@ -41,6 +44,7 @@ def device_list(directory: Path) -> tuple[list[dict[str, Any]], datetime | None]
                 "readings": [] if stored is None else stored.readings,
                 "silent": live is not None and live["silent"],
                 "trouble": "" if live is None else _trouble(live),
+                **({"register": known(name)} if known(name) else {}),
             }
         )
     found.sort(key=lambda one: (not one["silent"], not one["trouble"], -(one["seen_at"] or 0)))

@@ -1,7 +1,7 @@
 """What `edgewater status` prints as JSON: how a stack is, as one document made of the status files of its parts.
 
     {"directory", "at", "ok", "problems", "stack", "processes", "brokers", "bridges", "workers", "functions", "lake",
-     "alarms", "devices"}
+     "alarms", "alarms_open", "devices"}
 
 `observe` takes what the parts wrote (twice, for rates) and what the system says of their processes; nothing here reads
 a file or a clock. Times are Unix seconds, rates per second, sizes bytes; what nobody says is null.
@@ -18,7 +18,7 @@ from .alarms import alarms_of
 from .device_figures import device_figures
 from .flow_figures import bridge_figures, broker_figures, function_figures, worker_figures
 from .part_health import problems_of, process_entry
-from .status_values import DEVICES, File, Observed, as_mappings, as_number, as_text, as_texts
+from .status_values import DEVICES, File, Observed, as_mappings, as_number, as_text, as_texts, as_whole
 from .troubles import troubles_of
 
 __all__ = ["observe"]
@@ -57,6 +57,7 @@ def observe(now: Observed, before: Observed | None) -> dict[str, Any]:
         ],
         "lake": dict(now.lake),
         "alarms": _alarms(names, now),
+        "alarms_open": as_whole(now.files.get("alarms", {}).get("alarms_open")),
         "devices": device_figures(now),
     }
     if any(one["alive"] for one in processes):

@@ -10,7 +10,7 @@ import os
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.status import STATUS_BYTES_MAX
@@ -18,7 +18,10 @@ from edgewater.status import STATUS_BYTES_MAX
 from .process_state import is_alive, memory_bytes
 from .status_values import Observed
 
-__all__ = ["LakeFigures", "lake_of", "look", "read_parts"]
+if TYPE_CHECKING:
+    from lake.commits import Commits
+
+__all__ = ["LakeFigures", "lake_of", "look", "opened_lake", "read_parts"]
 
 _FILES_MAX = 1000
 
@@ -71,6 +74,16 @@ def lake_of(directory: Path, now: Observed) -> str:
     """Where the stack has its lake: as it says while it runs, since the settings may have it elsewhere."""
     said, own = now.files.get("up", {}).get("lake"), directory / "lake"
     return str(own) if not isinstance(said, str) or (own.exists() and not now.alive.get("up")) else said
+
+
+def opened_lake(directory: Path, *, create: bool = False) -> Commits:
+    """That of the stack in `directory`, or the one that it is. StopError: there is none."""
+    from lake.commits import open_commits
+    from lake.pandas_later import pandas_later
+
+    pandas_later()
+    is_stack = (directory / "run").is_dir()
+    return open_commits(lake_of(directory, look(directory, dict)) if is_stack else directory, create)
 
 
 def _free_bytes(folder: Path) -> int:

@@ -78,7 +78,8 @@ def _jobs(document: Mapping[str, Any]) -> Iterator[Trouble]:
         for one in worker["failing"]:
             yield Trouble(
                 worker["name"], f"step {one['step']} of job {worker['job']}", f"fails: {one['last_error']}",
-                f"{one['batches']:,} batch{'es' * (one['batches'] != 1)} in dead_letters", at_once=True,
+                f"{one['batches']:,} batch{'es' * (one['batches'] != 1)} in dead_letters" if one["batches"] else "",
+                at_once=True,
             )  # fmt: skip
 
 

@@ -24,6 +24,7 @@ from lake.cli.quick_start import quick_start
 
 if TYPE_CHECKING:
     from lake.query.engine import Answer
+    from lake.snapshot import Snapshot
 
 __all__ = ["add_query_command", "add_query_options"]
 
@@ -89,7 +90,7 @@ def _query(arguments: argparse.Namespace) -> None:
         import_module("lake.query.engine")
     memory_bytes = None if arguments.memory is None else _bytes(arguments.memory)
     with snapshot.stream(_sql(arguments.sql), timeout_s=arguments.timeout_s, memory_bytes=memory_bytes) as answer:
-        writing = _Writing(answer, spreadsheet=arguments.spreadsheet)
+        writing = _Writing(answer, snapshot, spreadsheet=arguments.spreadsheet)
         if target is not None:
             with _replacing(target) as output:
                 writing.to_file(form, output)
@@ -146,8 +147,9 @@ def _bytes(text: str) -> int:
 class _Writing:
     """An answer on its way out."""
 
-    def __init__(self, answer: Answer, *, spreadsheet: bool) -> None:
+    def __init__(self, answer: Answer, snapshot: Snapshot, *, spreadsheet: bool) -> None:
         self._answer = answer
+        self._snapshot = snapshot
         self._spreadsheet = spreadsheet
 
     def to_file(self, form: str, output: BinaryIO) -> None:
@@ -198,6 +200,7 @@ class _Writing:
         import pyarrow as pa
 
         from lake.query.result import Result
+        from lake.register import with_units
 
         kept, kept_rows, rows = [], 0, 0
         for batch in self._answer:
@@ -208,7 +211,7 @@ class _Writing:
             if rows > ROWS_COUNTED_MAX:
                 break
         total = f"more than {ROWS_COUNTED_MAX:,}" if rows > ROWS_COUNTED_MAX else f"{rows:,}"
-        return Result(pa.Table.from_batches(kept, self._answer.schema)).render(
+        return Result(with_units(self._snapshot, pa.Table.from_batches(kept, self._answer.schema))).render(
             ROWS_SHOWN_MAX,
             width=terminal_width() if width == -1 else width,
             ellipsis=mark or ellipsis(),

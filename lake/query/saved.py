@@ -34,9 +34,11 @@ __all__ = [
     "TEXT_MAX",
     "SavedQuery",
     "check_query",
+    "doubts_of",
     "missing_of",
     "read_by",
     "saved_in",
+    "tree_of",
     "uses_windows",
     "wanted_by",
 ]
@@ -49,7 +51,7 @@ SCHEMA = pa.schema([(name, pa.string()) for name in ("name", "query", "job", "re
 MACROS = (
     """CREATE MACRO hop(rows, every, length) AS TABLE
     SELECT *, unnest(generate_series(
-        time_bucket(every, ts) - length + every, time_bucket(every, ts), every)) AS window_start
+        time_bucket(every, ts - length) + every, time_bucket(every, ts), every)) AS window_start
     FROM query_table(rows)""",
     """CREATE MACRO session(rows, gap, key) AS TABLE
     SELECT * EXCLUDE (edgewater_begins, edgewater_run),
@@ -57,12 +59,16 @@ MACROS = (
     FROM (SELECT *, sum(edgewater_begins) OVER (PARTITION BY key ORDER BY ts) AS edgewater_run
         FROM (SELECT *, coalesce(ts - lag(ts) OVER (PARTITION BY key ORDER BY ts) > gap, true)::INT AS edgewater_begins
             FROM query_table(rows)))""",
+    "CREATE MACRO approx_percentile(value, share) AS quantile_disc(value, share)",
+    """CREATE MACRO mean_of(reading, length, ago := '0s', minutes := 'readings_1m_partials') AS TABLE
+    SELECT device, sum(sum) / sum(count) AS mean FROM query_table(minutes) WHERE name = reading
+        AND minute >= now() - ago::INTERVAL - length::INTERVAL AND minute < now() - ago::INTERVAL GROUP BY device""",
 )
-_WINDOWS = re.compile(r"\b(hop|session)\s*\(", re.IGNORECASE)
+_WINDOWS = re.compile(r"\b(hop|session|approx_percentile|mean_of)\s*\(", re.IGNORECASE)
 _EACH_TIME = {
     "now", "random", "uuid", "gen_random_uuid", "uuidv4", "uuidv7", "today", "current_timestamp", "current_date",
     "current_time", "localtime", "localtimestamp", "get_current_timestamp", "get_current_time", "transaction_timestamp",
-    "setseed", "nextval", "currval",
+    "mean_of", "setseed", "nextval", "currval",
 }  # fmt: skip
 _CLOCKS = {"current_timestamp", "current_date", "current_time", "localtime", "localtimestamp"}
 """Functions without brackets, where no column has the name."""
@@ -106,7 +112,7 @@ def check_query(table: str, query: str) -> None:
     """RejectError: `query` is not one SELECT, or gives something else at each run, or reads files."""
     if len(query) > TEXT_MAX:
         raise LimitError(f"characters of the query of {table}", len(query), TEXT_MAX, "make several tables of it")
-    for node in nodes_of(_tree(table, query)):
+    for node in nodes_of(tree_of(table, query)):
         names = {node.get("function_name")}
         if node.get("type") == "COLUMN_REF":
             names |= _CLOCKS & {str(node["column_names"][-1]).lower()}
@@ -118,9 +124,24 @@ def check_query(table: str, query: str) -> None:
             )
 
 
+def doubts_of(table: str, query: str) -> list[str]:
+    """What in `query` is most likely not meant, each with what to write."""
+    found = []
+    for node in nodes_of(tree_of(table, query)):
+        name = node.get("function_name")
+        if node.get("class") == "WINDOW":
+            if node["orders"] and not node["partitions"]:
+                found.append(f"{name}() OVER (ORDER BY ...) mixes all devices; add PARTITION BY device, name")
+        elif name in ("first", "last", "list", "string_agg") and not node["order_bys"]["orders"]:
+            found.append(f"{name}() depends on which row came first; write {name}(... ORDER BY ts)")
+        elif name == "approx_quantile":
+            found.append("approx_quantile() depends on which row came first; write approx_percentile(value, 0.95)")
+    return found
+
+
 def read_by(table: str, query: str) -> list[str]:
     """The tables that `query` names, in the order in which it does. RejectError: it is not one SELECT."""
-    tree = _tree(table, query)
+    tree = tree_of(table, query)
     own, found = set[str](), list[str]()
     for node in nodes_of(tree):
         own |= {str(entry["key"]).lower() for entry in (node.get("cte_map") or {}).get("map", [])}
@@ -133,7 +154,8 @@ def read_by(table: str, query: str) -> list[str]:
 
 
 @lru_cache(_TREES_KEPT)
-def _tree(table: str, query: str) -> Any:
+def tree_of(table: str, query: str) -> Any:
+    """DuckDB's syntax tree of the query. RejectError: it is not one SELECT."""
     from lake.query.engine import syntax_tree
 
     found = json.loads(syntax_tree(query))

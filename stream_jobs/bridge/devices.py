@@ -5,7 +5,7 @@ A device is silent when it misses SILENT_TIMES of its own usual intervals, or fo
 something happens; an agent says every 10 s how it is. One that has said that it ends is not silent, nor is one that
 came only once, or all at once as a replayed file does.
 
-**Delivery**: a hint, gone with the process; nothing is decided by it. Reports may be lost, doubled or late.
+**Delivery**: a hint; no row depends on it. Reports may be lost, doubled or late.
 **Bounds**: `devices_max` devices (the longest unheard is forgotten), some 400 bytes each and what its problem needs; a
 status of at most SHOWN_MAX devices and SHOWN_BYTES_MAX bytes: the silent ones first, then those with a problem, those
 with a backlog, those heard last. One look-up a message; a status walks over those it shows, not over all.
@@ -25,7 +25,7 @@ from typing import Any
 from edgewater.protocol.reports import Report
 from edgewater.status import STATUS_BYTES_MAX
 
-__all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "Devices"]
+__all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "SILENT_MIN_US", "SILENT_TIMES", "Devices"]
 
 SHOWN_MAX = 500
 SHOWN_BYTES_MAX = STATUS_BYTES_MAX - 16 * 1024
@@ -227,6 +227,13 @@ class Devices:
             "backlog_bytes": self._backlog_bytes,
             "devices": self._shown(),
         }
+
+    def listed(self) -> list[dict[str, Any]]:
+        """All of them, the one heard last first."""
+        return [
+            {**one.fields(), "problem": "", "silent": name in self._silent}
+            for name, one in reversed(self._known.items())
+        ]
 
     def _shown(self) -> list[dict[str, Any]]:
         troubled = itertools.chain(reversed(self._with_problem.values()), reversed(self._with_backlog.values()))

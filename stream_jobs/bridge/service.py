@@ -30,13 +30,14 @@ from edgewater.protocol.acknowledgements import (
 )
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import ack_topic, shard_filters
-from edgewater.status import StatusFile, read_status
+from edgewater.status import StatusFile
 
 from .answers import Answers
 from .bridge_log import BridgeLog
 from .bridge_settings import BridgeSettings
 from .broker_connection import MqttConnection, Receiver
 from .brokers import Brokers
+from .device_files import DeviceFiles
 from .devices import Devices
 from .hellos import Hellos
 from .invitations import Invitations
@@ -87,10 +88,7 @@ class BridgeService:
         """Takes each (topic, payload) from the brokers; whether there is room for more."""
         self._mqtt = (mqtt or _brokers)(settings, [], self.receive)
         self._status = StatusFile(settings.run_dir or None, settings.name)
-        self._devices_status = StatusFile(settings.run_dir or None, f"{settings.name}-devices", kept_every_s=600)
-        if settings.run_dir:
-            before = read_status(settings.run_dir, f"{settings.name}-devices") or {}
-            self._devices.recall(before, self._clock.time_us())
+        self._device_files = DeviceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
         self._stopping = self._ready = False
         self._flush_at_s = self._status_at_s = self._tick_at_s = self._devices_at_s = 0.0
         self._open_at_s = self._clock.monotonic_s()
@@ -139,7 +137,7 @@ class BridgeService:
             self._write_status("running")
         if now_s >= self._devices_at_s:
             self._devices_at_s = now_s + _DEVICES_INTERVAL_S
-            self._devices_status.write(**self._devices.fields(self._clock.time_us()))
+            self._device_files.write(self._clock.time_us())
 
     def _tick(self, now_s: float) -> None:
         self._bridge_log.tick(now_s)

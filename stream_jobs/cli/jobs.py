@@ -129,11 +129,13 @@ def _described(job: Job) -> list[str]:
             keyed.append((each.name, each.stream, ", ".join(each.tables), remembers, line))
         lines += [f"  {line}" for line in aligned(keyed)]
     if job.queries:
-        from lake.query.saved import read_by
+        from lake.query.saved import doubts_of, read_by
 
         queries = [("table", "a query of", "line")]
         queries += [(name, ", ".join(read_by(name, each.text)), str(each.line)) for name, each in job.queries.items()]
         lines += [f"  {line}" for line in aligned(queries)]
+        for name, query in job.queries.items():
+            lines += [f"warning: line {query.line}: {name}: {doubt}" for doubt in doubts_of(name, query.text)]
     for stream in dict.fromkeys(step.stream for step in job.steps):
         columns = job.streams.get(stream)
         told = ", ".join(f"{name} {kind}" for name, kind in columns.items()) if columns else "as they are sent"
@@ -165,7 +167,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 def _told(job: Job, settings: WorkerSettings) -> None:
     print("\n".join(_described(job)))
-    if not job.steps and not job.keyed:
+    if not job.steps and not job.follows_the_lake:
         print(f"the lake {settings.lake} has them from now on; nothing has to run", flush=True)
         return
     print(f"from the log at {settings.bootstrap_servers} into the lake {settings.lake}; Ctrl-C ends", flush=True)

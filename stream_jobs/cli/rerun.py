@@ -1,24 +1,24 @@
-"""`edgewater jobs rerun FILE.py`: what its steps with a memory give for the past, by the file as it is now.
-
-**Delivery**: readers see the old results until the new ones take their place, in one transaction; a job that runs
-meanwhile goes on from there. Ended before that, it has changed nothing. **Bounds**: results are held in memory.
-"""
+"""`edgewater jobs rerun FILE.py`: what its steps with a memory give for the past, by the file as it is now."""
 
 from __future__ import annotations
 
 import argparse
+import hashlib
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from edgewater.errors import StopError
+from edgewater.text_tables import escaped
 
 __all__ = ["add_rerun"]
 
 _SHOWN_MAX = 20
-_TOLD_S = 1.0
+_BAR_CHARACTERS = 30
 
 
 def add_rerun(commands: Any, directory: str) -> None:
@@ -28,7 +28,7 @@ def add_rerun(commands: Any, directory: str) -> None:
         description="Run the job's steps with a memory over all rows that the lake has, and put what they give in "
         "the place of what they gave before. Tables that are queries need none of that.",
         epilog="examples:\n  edgewater jobs rerun hot.py --diff\n"
-        "  edgewater jobs rerun hot.py --from 2026-01-01T00:00Z\n",
+        "  edgewater jobs rerun hot.py --from 2026-01-01\n",
     )  # fmt: skip
     rerun.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
     rerun.add_argument(
@@ -41,11 +41,10 @@ def add_rerun(commands: Any, directory: str) -> None:
 
 
 def _rerun(arguments: argparse.Namespace) -> int:
-    from edgewater.clock import SystemClock
+    from lake.cli.since import parsed_since
     from lake.commits import open_commits
-    from lake.snapshot import moment
+    from stream_jobs.following.past import Past
     from stream_jobs.jobs.job_file import load_job
-    from stream_jobs.worker.following import Follower
 
     job = load_job(arguments.file)
     if not job.keyed:
@@ -53,41 +52,57 @@ def _rerun(arguments: argparse.Namespace) -> int:
             f"job {job.name} has no step with key=: tables that are queries hold the past already, and other steps do "
             "not run over it"
         )
-    since = moment(arguments.since) if arguments.since else None
+    since = parsed_since(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
+    notes = arguments.dir / f"rerun-{job.name}.notes"
     with open_commits(arguments.dir) as lake:
-        total = sum(lake.snapshot().rows(step.stream.lower()) for step in job.keyed)
-        follower = Follower(lake, job, SystemClock())
-        found = follower.compute_all(_Told(total))
-        changes = follower.differences(found, since)
-        _print(changes)
-        if not arguments.diff and changes:
-            print(f"replaced in transaction {follower.replace_all(found, since)}")
+        snapshot = lake.snapshot()
+        total = sum(snapshot.rows(step.stream.lower()) for step in job.keyed if step.stream.lower() in snapshot.tables)
+        past = Past(lake, job, hashlib.sha256(arguments.file.read_bytes()).hexdigest(), notes, since)
+        if past.rows:
+            print(f"going on after {past.rows:,} rows")
+        past.compute(_Bar(total, past.rows))
+        if sys.stderr.isatty():
+            print("\r\x1b[K", end="", file=sys.stderr)
+        if past.failures:
+            print(f"{len(past.failures):,} rows have no result; the last: {escaped(past.failures[-1])}")
+        print("\n".join(line for change in past.tables() for line in _differences(*change)) or "nothing changes")
+        if not arguments.diff:
+            print(f"replaced in transaction {past.replace()}")
+    notes.unlink()
     return 0
 
 
-class _Told:
-    """Says on a terminal how far it is."""
+class _Bar:
+    """Shows on a terminal how far it is."""
 
-    def __init__(self, total: int) -> None:
-        self._total = max(1, total)
-        self._began_s = self._told_s = time.monotonic()
+    def __init__(self, total: int, before: int) -> None:
+        self._total = total
+        self._before = before
+        self._began_s = time.monotonic()
 
     def __call__(self, rows: int) -> None:
-        now_s = time.monotonic()
-        if not sys.stderr.isatty() or now_s < self._told_s + _TOLD_S:
-            return
-        self._told_s = now_s
-        left_s = (now_s - self._began_s) * (self._total - rows) / max(1, rows)
-        print(f"\r{rows / self._total:4.0%} of {self._total:,} rows, {left_s:,.0f} s left ", end="", file=sys.stderr)
+        if sys.stderr.isatty():
+            total = max(self._total, rows)
+            left_s = (time.monotonic() - self._began_s) * (total - rows) / (rows - self._before)
+            bar = ("#" * (_BAR_CHARACTERS * rows // total)).ljust(_BAR_CHARACTERS)
+            print(f"\r[{bar}] {rows / total:4.0%} of {total:,} rows, {left_s:,.0f} s left ", end="", file=sys.stderr)
 
 
-def _print(changes: dict[str, tuple[Counter[str], Counter[str]]]) -> None:
-    for table, (gone, new) in changes.items():
-        print(f"{table}: {gone.total():,} rows go, {new.total():,} come")
-        for sign, rows in (("-", gone), ("+", new)):
-            for row in sorted(rows.elements())[:_SHOWN_MAX]:
-                print(f"  {sign} {row}")
-            if rows.total() > _SHOWN_MAX:
-                print(f"  {sign} and {rows.total() - _SHOWN_MAX:,} more")
-    if not changes:
-        print("nothing changes")
+def _differences(table: str, old: Any, new: Any) -> Iterator[str]:
+    before, after = _texts(old), _texts(new)
+    gone, come = before - after, after - before
+    if gone or come:
+        yield f"{table}: {gone.total():,} rows go, {come.total():,} come"
+    for sign, rows in (("-", gone), ("+", come)):
+        yield from (f"  {sign} {escaped(row)}" for row in sorted(rows.elements())[:_SHOWN_MAX])
+        if rows.total() > _SHOWN_MAX:
+            yield f"  {sign} and {rows.total() - _SHOWN_MAX:,} more"
+
+
+def _texts(rows: Any) -> Counter[str]:
+    """Rows as text, by which results are compared: columns by name, without those that are null."""
+    return Counter(
+        ", ".join(f"{name} {value}" for name, value in sorted(row.items()) if value is not None)
+        for batch in rows.to_batches()
+        for row in batch.to_pylist()
+    )

@@ -57,6 +57,7 @@ from lake.tables.schema import KNOWN_TABLES
 from .appends import Appends, Check, Rows
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns
 from .keyed import KeyedStep, seconds_of
+from .runaway import watched
 
 __all__ = [
     "DEFAULT_JOB",
@@ -109,7 +110,7 @@ class Step:
 
     def run(self, rows: Rows) -> dict[str, Rows]:
         """The rows to append, by table. RejectError when the function returns anything but what it declared."""
-        result = self.function(rows)
+        result = watched(self.function, rows)
         if result is None:
             return {}
         if isinstance(result, pa.Table) and len(self.tables) == 1:
@@ -129,10 +130,11 @@ class Step:
 
 
 class Query(NamedTuple):
-    """The text of `Job.sql`, and the line at which the file calls it."""
+    """The text of `Job.sql`, the line at which the file calls it, and its `final`."""
 
     text: str
     line: int
+    final_s: float | None = None
 
 
 class Job:
@@ -169,13 +171,11 @@ class Job:
         key: str | Sequence[str] = (),
         state: Mapping[str, Any] | None = None,
         forget: str | timedelta | None = None,
-        where: str = "",
     ) -> Callable[[F], F]:
         """Register the decorated function, which stays callable as it is; its name is the step's.
 
         With `key`, the names of columns, it gets one row at a time and the dict `state` that is remembered of the row's
-        key (see `keyed.py`); after `forget`, like "90 days", without a row that begins anew. `where` is Edgewater's
-        own: a condition in SQL."""
+        key (see `keyed.py`); after `forget`, like "90 days", without a row that begins anew."""
         targets = (table,) if table else tuple(tables)
         if check_stream(stream) == NO_STREAM:
             raise RejectError(f"no stream may be named {NO_STREAM}, which is a table of Edgewater's own; name another")
@@ -209,7 +209,7 @@ class Job:
                 raise RejectError(f"job {self.name} has more than {STEPS_MAX} steps; make it several jobs")
             if keys:
                 forget_s = None if forget is None else seconds_of(forget)
-                self.keyed.append(KeyedStep(name, stream, targets, function, keys, dict(state or {}), forget_s, where))
+                self.keyed.append(KeyedStep(name, stream, targets, function, keys, dict(state or {}), forget_s))
                 return function
             step = Step(name, stream, targets, function)
             self.steps.append(step)
@@ -218,9 +218,12 @@ class Job:
 
         return register
 
-    def sql(self, table: str, query: str | Path) -> None:
+    def sql(self, table: str, query: str | Path, *, final: str | timedelta | None = None) -> None:
         """Have a table that holds what `query`, one SELECT or a file with one, gives for all rows that have arrived. It
-        may read streams, tables of the lake, and tables of this job that are written above it."""
+        may read streams, tables of the lake, and tables of this job that are written above it.
+
+        With `final`, like "10 min", each result is written once, so long after the end of its window, and never
+        changes; rows that come later are in `<table>_late` (see `final_queries.py`)."""
         name = check_table_name(table)
         if name in KNOWN_TABLES or name in _OWN:
             raise RejectError(f"table {name} is Edgewater's own; give the query's table another name")
@@ -231,7 +234,12 @@ class Job:
         frame = inspect.currentframe()
         line = frame.f_back.f_lineno if frame is not None and frame.f_back is not None else 0
         text = query.read_text("utf-8") if isinstance(query, Path) else query
-        self.queries[name] = Query(text.strip().rstrip(";"), line)
+        self.queries[name] = Query(text.strip().rstrip(";"), line, None if final is None else seconds_of(final))
+
+    @property
+    def follows_the_lake(self) -> bool:
+        """Whether it has steps with a memory, or final queries."""
+        return bool(self.keyed) or any(query.final_s is not None for query in self.queries.values())
 
     def reads(self, stream: str) -> bool:
         """Whether the rows of `stream` go anywhere in this job."""

@@ -20,22 +20,36 @@ import re
 import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 import msgspec
+import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quoted
 from edgewater.limits import KIB
 
-__all__ = ["EARLIER_MAX", "OF_ROW", "STATE_BYTES_MAX", "Found", "KeyedStep", "Memory", "seconds_of"]
+from .runaway import watched
+
+__all__ = [
+    "EARLIER_MAX",
+    "OF_ROW",
+    "STATE_BYTES_MAX",
+    "Found",
+    "Key",
+    "KeyedStep",
+    "Memory",
+    "Row",
+    "seconds_of",
+    "table_of",
+]
 
 STATE_BYTES_MAX = 64 * KIB
 EARLIER_MAX = 8
 OF_ROW = "row_ts"
 """The column of a result that has the time of the row that it was given for."""
 _PLACE = ("device", "epoch", "seq", "row")
-_FIRST = datetime(1, 1, 1, tzinfo=UTC)
+_SCALARS = frozenset({type(None), bool, int, float, datetime})
 _EARLIER_S = 60.0
 _UNITS = {
     "ms": 0.001, "s": 1, "sec": 1, "second": 1, "m": 60, "min": 60, "minute": 60, "h": 3600, "hour": 3600,
@@ -69,8 +83,6 @@ class KeyedStep:
     key: tuple[str, ...]
     state: Mapping[str, Any]
     forget_s: float | None = None
-    where: str = ""
-    """A condition in SQL over the stream's table `r`: other rows are not read."""
 
 
 @dataclass(slots=True)
@@ -92,23 +104,49 @@ class Found:
     waiting: list[Row] = field(default_factory=list)
     failures: list[tuple[Row, str]] = field(default_factory=list)
 
+    def add(self, other: Found) -> None:
+        """Take its results and failures too."""
+        for table, rows in other.results.items():
+            self.results.setdefault(table, []).extend(rows)
+        self.failures += other.failures
+
+
+def table_of(results: Sequence[Row]) -> pa.Table:
+    """With every column that any of them has a value in."""
+    names = dict.fromkeys(name for row in results for name in row)
+    rows = pa.table({name: [row.get(name) for row in results] for name in names})
+    return rows.select([each.name for each in rows.schema if not pa.types.is_null(each.type)])
+
 
 class Memory:
-    """Of one step."""
+    """Of one step. `stored` is what `changes` gave before; a key is taken from there when it gets a row."""
 
-    def __init__(self, step: KeyedStep) -> None:
+    def __init__(self, step: KeyedStep, stored: dict[str, bytes] | None = None) -> None:
         self.step = step
+        self._stored = stored or {}
         self.entries: dict[Key, _Entry] = {}
         self.changed: set[Key] = set()
+
+    def __len__(self) -> int:
+        return len(self.entries) + len(self._stored)
+
+    def _find(self, row: Row) -> tuple[Key, tuple[Any, ...], _Entry | None]:
+        key = tuple([row[name] for name in self.step.key])
+        if self._stored and key not in self.entries and (kept := self._stored.pop(_entry_name(key), None)):
+            self.restore(key, kept)
+        return key, (row["ts"], *[(row[name] is not None, row[name]) for name in _PLACE]), self.entries.get(key)
+
+    def is_new(self, row: Row) -> bool:
+        """Whether it comes behind all that its key has had."""
+        _, place, entry = self._find(row)
+        return row["ts"] is not None and (entry is None or place > entry.place)
 
     def feed(self, rows: Iterable[Row], found: Found) -> None:
         """Take `rows`, in the order of their places. A key with a late row gets none of them: see `again`."""
         for row in rows:
             if row["ts"] is None:
                 continue
-            key = tuple(row[name] for name in self.step.key)
-            place = (row["ts"], *((row[name] is not None, row[name]) for name in _PLACE))
-            entry = self.entries.get(key)
+            key, place, entry = self._find(row)
             if key in found.late or (entry is not None and place <= entry.place):
                 found.late[key] = min(found.late.get(key, row["ts"]), row["ts"])
                 found.waiting.append(row)
@@ -125,11 +163,11 @@ class Memory:
                 entry.state = self._new()
         entry.place = place
         self.changed.add(key)
-        before = copy.deepcopy(entry.state)
+        before = _copied(entry.state)
         try:
-            results = self._results(row, self.step.function(row, entry.state))
+            results = self._results(row, watched(self.step.function, row, entry.state))
             self._check(entry.state)
-        except Exception as error:  # noqa: BLE001 - a user's function may raise anything
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's function may raise anything
             entry.state = before
             found.failures.append((row, _told(self.step, error)))
         else:
@@ -138,7 +176,7 @@ class Memory:
                     found.results.setdefault(table, []).extend(given)
 
     def _new(self) -> dict[str, Any]:
-        return copy.deepcopy(dict(self.step.state))
+        return _copied(self.step.state)
 
     @staticmethod
     def _keep(entry: _Entry) -> None:
@@ -146,7 +184,7 @@ class Memory:
         at = entry.place[0]
         if entry.earlier and (at - entry.earlier[-1][0]).total_seconds() < _EARLIER_S:
             return
-        entry.earlier.append((at, copy.deepcopy(entry.state)))
+        entry.earlier.append((at, _copied(entry.state)))
         if len(entry.earlier) > EARLIER_MAX:
             spans = [
                 (after[0] - before[0]) / (at - before[0] + timedelta(seconds=1))
@@ -188,11 +226,16 @@ class Memory:
         if state.keys() != self.step.state.keys():
             other = min(state.keys() ^ self.step.state.keys())
             raise RejectError(f"state has no field {quoted(other)}; it declares {', '.join(self.step.state)}")
-        size = len(msgspec.msgpack.encode(state)) if any(map(_may_grow, state.values())) else 0
+        size = len(msgspec.msgpack.encode(state))
         if size > STATE_BYTES_MAX:
             raise LimitError("bytes of a key's state", size, STATE_BYTES_MAX, "remember less: a sum, not the rows")
 
     # Kept in the lake
+
+    def changes(self) -> dict[str, bytes]:
+        """What is to be stored since this was asked."""
+        changed, self.changed = self.changed, set()
+        return {_entry_name(key): self.kept(key) for key in changed}
 
     def kept(self, key: Key) -> bytes:
         """What is to be kept of a key."""
@@ -206,11 +249,15 @@ class Memory:
         self.entries[key] = _Entry(place, {**self._new(), **{k: v for k, v in state.items() if k in self.step.state}})
 
 
-def _may_grow(value: Any) -> bool:
-    return isinstance(value, (str, bytes, list, dict))
+def _entry_name(key: Key) -> str:
+    return f"key {msgspec.json.encode(key).decode()}"
 
 
-def _told(step: KeyedStep, error: Exception) -> str:
+def _copied(state: Mapping[str, Any]) -> dict[str, Any]:
+    return dict(state) if _SCALARS.issuperset(map(type, state.values())) else copy.deepcopy(dict(state))
+
+
+def _told(step: KeyedStep, error: BaseException) -> str:
     """`step hot: KeyError: 'x' (alarms.py:9)`."""
     if isinstance(error, RejectError):
         return f"step {step.name}: {error}"

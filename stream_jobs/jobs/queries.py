@@ -11,15 +11,17 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RejectError, StopError
+from lake.tables.schema import columns_of
 from lake.transaction.records import Column
 
 from .arrow_columns import PROVENANCE, arrow_type
+from .final_queries import FinalQuery
 from .job import Job
 
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["QueryError", "answers", "check_queries", "keep_queries"]
+__all__ = ["QueryError", "answers", "check_queries", "finals_of", "keep_queries"]
 
 _WITHIN_S = 60.0
 
@@ -39,7 +41,15 @@ def check_queries(job: Job) -> None:
         return
     from lake.tables.schema import KNOWN_TABLES
 
-    answers(job, {name: schema.empty_table() for name, schema in KNOWN_TABLES.items()} | _declared(job))
+    found = answers(job, {name: schema.empty_table() for name, schema in KNOWN_TABLES.items()} | _declared(job))
+    for final in finals_of(job):
+        if found.get(final.table):  # a result of no rows
+            raise QueryError(final.table, f"{final.table}: {final.never_ends()}")
+
+
+def finals_of(job: Job) -> list[FinalQuery]:
+    """Its queries with `final`."""
+    return [FinalQuery(name, one.text, one.final_s) for name, one in job.queries.items() if one.final_s is not None]
 
 
 def _declared(job: Job) -> dict[str, Any]:
@@ -72,11 +82,18 @@ def answers(job: Job, tables: Mapping[str, Any]) -> dict[str, Any]:
             if name in reads or (later and list(job.queries).index(later[0]) > list(job.queries).index(name)):
                 other = name if name in reads else later[0]
                 raise RejectError(f"{name} reads {other}, which is written below it; move it down")
+            final = None if query.final_s is None else FinalQuery(name, query.text, query.final_s)
+            if final is not None and final.stream in job.tables:
+                raise RejectError(f"final= is for a query over a stream, and {final.stream} is none; leave it out")
             if not all(each in known for each in reads):
                 continue
             relations = [Relation(each, _columns(known[each]), None, rows=known[each]) for each in reads]
             with asking(relations) as ask:
                 known[name] = found[name] = ask(query.text, None)
+                if final is not None:
+                    columns_of(found[name].schema, name)  # refuses types that a lake does not store
+                    known[name] = found[name] = ask(final.results(), None)
+                    found[f"{name}_late"] = ask(final.late, None)
         except RejectError as error:
             raise QueryError(name, f"{name}: {error}".replace(f"{name}: {name}: ", f"{name}: ")) from None
     return found
@@ -100,12 +117,13 @@ def keep_queries(lake: Commits, job: Job) -> None:
     from lake.snapshot import JOB_TABLES
 
     snapshot = lake.snapshot()
-    for name in job.queries:
+    texts = {name: query.text for name, query in job.queries.items() if query.final_s is None}
+    texts |= {f"{final.table}_late": final.late for final in finals_of(job)}
+    for name in texts:
         if name in snapshot.tables:
             raise StopError(f"the lake has a table {name} with rows of its own; give the query's table another name")
         if name in snapshot.saved and snapshot.saved[name].job != job.name:
             raise StopError(f"table {name} is a query of job {snapshot.saved[name].job}; give this one another name")
-    texts = {name: query.text for name, query in job.queries.items()}
     if texts == {name: each.query for name, each in snapshot.saved.items() if each.job == job.name}:
         return
     rows = [

@@ -26,7 +26,8 @@ from typing import Any
 from edgewater.clock import Clock, SystemClock
 from edgewater.crash import crash_point
 from edgewater.mqtt_url import broker_urls
-from edgewater.status import StatusFile, read_status
+from edgewater.status import StatusFile
+from stream_jobs.bridge.device_files import DeviceFiles
 from stream_jobs.bridge.devices import Devices
 
 from .collector import Batch, Collector, Numbers
@@ -126,10 +127,7 @@ class MappingService:
         self._log_writer = log_writer(settings, self._numbers, self._clock, self._done, self._alarm)
         self._collector = Collector(settings.batch_rows_max, self._log_writer.sessions.of)
         self._status = StatusFile(settings.run_dir or None, settings.name)
-        self._devices_status = StatusFile(settings.run_dir or None, f"{settings.name}-devices", kept_every_s=600)
-        if settings.run_dir:
-            before = read_status(settings.run_dir, f"{settings.name}-devices") or {}
-            self._devices.recall(before, self._clock.time_us())
+        self._device_files = DeviceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
         self._durable_batches = self._durable_rows = 0
         self._stopping = False
         self._ready: bool | None = None
@@ -191,8 +189,7 @@ class MappingService:
         if now_s >= self._devices_at_s:
             self._devices_at_s = now_s + _DEVICES_INTERVAL_S
             with self._devices_lock:
-                fields = self._devices.fields(self._clock.time_us())
-            self._devices_status.write(**fields)
+                self._device_files.write(self._clock.time_us())
 
     def _work(self) -> None:
         for batch in self._collector.take(everything=False):

@@ -20,17 +20,19 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.status import StatusFile
 from lake.maintenance.retention import parsed_retention
 from stream_jobs.garbage import collect_seldom
+from stream_jobs.jobs.runaway import watch_steps
 from stream_jobs.jobs.standing import stand_by
 
 from .unowned_partitions import watch_orphans
 from .worker_settings import WorkerSettings
 
 if TYPE_CHECKING:
+    from lake.commits import Commits
+    from stream_jobs.following.follower import Follower, FollowerThread
     from stream_jobs.jobs.job import Job
     from stream_jobs.kafka_client import LogClient
 
     from .batching import Record
-    from .following import FollowerThread
     from .maintenance_thread import UpkeepThread
     from .service import WorkerService
 
@@ -61,10 +63,12 @@ def run_worker(
     if not job.is_default and settings.name == WorkerSettings.name:
         settings = dataclasses.replace(settings, name=f"{WorkerSettings.name}-{job.name}")
     begins(job, settings)
+    if not job.is_default and (job.steps or job.keyed):
+        watch_steps(settings.step_timeout_s, settings.step_memory_bytes_max)
     if job.steps or job.is_default:
         return _run(_Process(settings, job).run())
     _keep_queries(settings, job)
-    if job.keyed:
+    if job.follows_the_lake:
         _follow(settings, job)
     elif stays and settings.run_dir:
         stand_by(
@@ -76,19 +80,24 @@ def run_worker(
 
 
 def _follow(settings: WorkerSettings, job: Job) -> None:
-    """Run steps with a memory until a signal: they read the lake, so nothing here has to know the log."""
+    """Run steps with a memory and final queries until a signal: they read the lake, so there is no consumer."""
     from lake.commits import open_commits
-
-    from .following import Follower
 
     stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
     status = StatusFile(settings.run_dir or None, settings.name)
     with open_commits(settings.lake) as lake:
-        follower = Follower(lake, job, SystemClock())
+        follower = _follower(lake, job, settings)
         follower.run(stopping, lambda fields: status.write(job=job.name, **fields))
     status.write(job=job.name, **{**follower.fields(), "state": "stopped"})
+
+
+def _follower(lake: Commits, job: Job, settings: WorkerSettings) -> Follower:
+    from stream_jobs.following.follower import Follower
+    from stream_jobs.following.landed import Landed
+
+    return Follower(lake, job, SystemClock(), Landed(lake, lambda: _connected(settings), SystemClock()).until)
 
 
 def _keep_queries(settings: WorkerSettings, job: Job) -> None:
@@ -251,10 +260,10 @@ class _Process:
     def _parts(self) -> tuple[WorkerService, Any, _Taker, UpkeepThread | None, FollowerThread | None]:
         from lake.commits import open_commits
         from lake.tables.staging import Link
+        from stream_jobs.following.follower import FollowerThread
         from stream_jobs.jobs.queries import keep_queries
 
         from .faust_source import FaustSource
-        from .following import FollowerThread
         from .maintenance_thread import UpkeepThread
         from .service import WorkerService
         from .trimming import Trimming
@@ -306,7 +315,7 @@ class _Process:
                 trimming if settings.trim_log else None,
             )
             upkeep.start()
-        if job.keyed:
-            follower = FollowerThread(opened, job, SystemClock(), service.alarm)
+        if job.follows_the_lake:
+            follower = FollowerThread(_follower(opened, job, settings), service.alarm)
             follower.start()
         return service, source, taker, upkeep, follower

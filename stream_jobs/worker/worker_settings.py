@@ -44,6 +44,10 @@ class WorkerSettings:
     step_bytes_max: int = setting(
         16 * MIB, help="bytes of messages, decompressed, of one transaction at most", minimum=MIB, maximum=1024 * MIB
     )
+    step_timeout_s: float = setting(120.0, help="time after which a call of a job's step has failed", minimum=0.1)
+    step_memory_bytes_max: int = setting(
+        2048 * MIB, help="memory beyond which a call of a job's step has failed", minimum=16 * MIB
+    )
     buffer_bytes_max: int = setting(
         64 * MIB,
         help="bytes of messages, decompressed, held at once; at the limit reading from the log pauses",

@@ -21,6 +21,7 @@ from tests.kit.processes import ROOT
         ("table_files.py", [], "both have the same values"),
         ("devices.py", [], "each row of each device once, with its value"),
         ("small_devices.py", [], "each is there once"),
+        ("job_memory.py", [], "each key has remembered its rows"),
         ("quiet.py", [], "all rows landed"),
         ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
         ("lake_speed.py", [], "each row that was landed is there once"),

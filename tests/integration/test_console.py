@@ -26,7 +26,9 @@ from edgewater import every
 def boiler():
     return {"temperature <b>1</b>": 71.5, "pressure": 1.8}
 """
+ALARM = '[[alarms]]\nname = "hot"\nreading = "temperature <b>1</b>"\nabove = 70\nto = []\n'
 PAGES = {
+    "alarms.html": "document.querySelector('#rules td') !== null",
     "index.html": "document.querySelectorAll('#parts tr').length > 5",
     "devices.html": "document.querySelector('#list td a') !== null",
     "device.html?id=cellar": "document.querySelectorAll('canvas').length === 2",
@@ -43,7 +45,9 @@ def console(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address that `up` prints, when rows of a device have landed."""
     directory = tmp_path_factory.mktemp("console")
     (directory / "boiler.py").write_text(FUNCTION)
-    up = Running(directory / "data", str(directory / "boiler.py"), "--device", "cellar", "--mqtt-port", "0")
+    (directory / "edgewater.toml").write_text(ALARM)
+    files = directory / "boiler.py", "--config", directory / "edgewater.toml"
+    up = Running(directory / "data", *files, "--device", "cellar", "--mqtt-port", "0")
     try:
         up.start()
         found = re.search(r"console (http://127\.0\.0\.1:\d+)$", up.said, re.MULTILINE)
@@ -105,6 +109,26 @@ def test_a_file_lands_as_by_the_command_line(console: str, tmp_path: Path) -> No
     command = edgewater("import", file, "--dir", directory)
     again = run(command, check=True)
     assert "all 50 rows are there, device attic" in again.stdout
+
+
+@pytest.mark.long
+@pytest.mark.timeout(240)
+def test_an_alarm_is_confirmed_and_a_device_gets_a_name(console: str, tmp_path: Path) -> None:
+    """In a browser; a key that there is not is said at its place."""
+    requires("chromium")
+    with Browser(tmp_path) as browser:
+        browser.open(f"{console}/alarms.html", width=1440, height=900)
+        browser.until("document.querySelector('#list .a')?.textContent.includes('<b>1</b> 71.5, above 70')")
+        browser.value("document.querySelector('#list button').click()")
+        browser.until("document.querySelector('#title').textContent === 'All alarms are confirmed'")
+        browser.open(f"{console}/device.html?id=cellar", width=1440, height=900)
+        browser.until("document.querySelector('#register button') !== null")
+        typed = "$('#register input').value = 'Keller'; $('#register [placeholder]').value = '{}';"
+        typed += "$('#register button').click()"
+        browser.value(typed.format("stie=north"))
+        browser.until("$('#register .notice')?.textContent.includes('did you mean site')")
+        browser.value(typed.format("pressure.unit=bar"))
+        browser.until("$('h1').textContent === 'Keller' && $('.now')?.textContent === '1.80 bar'")
 
 
 def test_a_stack_that_does_not_run_has_a_console_of_its_own(tmp_path: Path) -> None:

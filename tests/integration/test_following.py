@@ -12,7 +12,7 @@ from lake.commits import open_commits
 from stream_jobs.jobs.job_file import load_job
 from tests.kit.processes import Product, edgewater
 from tests.kit.wait import until
-from tests.property.test_following import expected, parts, result, rows_of
+from tests.property.test_following import FIRST, expected, parts, result, rows_of, table_of
 
 pytestmark = pytest.mark.long
 
@@ -59,3 +59,40 @@ def test_killed_again_and_again(tmp_path: Path) -> None:
     with lake.open(place) as opened:
         assert sorted(map(result, opened.query("FROM changes").dicts())) == wanted
         assert sum(row["n"] for row in opened.query("FROM counts").dicts()) == len(wanted)
+
+
+RUNAWAY = """
+import time
+from edgewater import Job
+
+job = Job("runaway")
+
+@job.step(stream="readings", table="counts", key="device", state={"rows": 0})
+def counts(row, state):
+    state["rows"] += 1
+    eaten = []
+    while row["name"] != "well":
+        try:
+            eaten.append(b"x" * (1_000_000 if row["name"] == "eats" else 0))
+            time.sleep(0.01)
+        except Exception:
+            pass
+    return state
+"""
+
+
+def test_a_step_that_runs_for_ever_or_eats_memory(tmp_path: Path) -> None:
+    """Its row is a dead letter, and the state is as if that had not been."""
+    file, place = tmp_path / "runaway.py", tmp_path / "lake"
+    file.write_text(RUNAWAY)
+    names = enumerate(("well", "loops", "eats", "well"))
+    rows = [{"ts": FIRST, "device": "a", "epoch": 1, "seq": 1, "row": row, "name": name} for row, name in names]
+    with open_commits(place, create=True) as here:
+        here.write({"readings": table_of(rows)})
+    limits = ("--step-timeout-s", "4", "--step-memory-bytes-max", "20000000")
+    with Product(tmp_path / "run", "follower", edgewater("worker", "run", "--job", file, "--lake", place, *limits)):
+        until(lambda: "counts" in here.snapshot().tables, 60, "results")
+    assert here.snapshot().query("SELECT rows FROM counts").dicts() == [{"rows": 1}, {"rows": 2}]
+    loops, eats = here.snapshot().query("SELECT reason FROM dead_letters").dicts()
+    assert "ran for more than 4 s" in loops["reason"]
+    assert "took more than 20,000,000 bytes" in eats["reason"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -17,8 +18,8 @@ from edgewater.clock import SystemClock
 from edgewater.errors import RetryError
 from lake.commits import open_commits
 from lake.tables.schema import READINGS
-from stream_jobs.jobs.keyed import OF_ROW, Found, Memory
-from stream_jobs.worker.following import Follower
+from stream_jobs.following.follower import Follower
+from stream_jobs.jobs.keyed import OF_ROW
 
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -60,11 +61,14 @@ def rows_of(chance: random.Random, count: int) -> list[dict[str, Any]]:
 def expected(job: Job, rows: list[dict[str, Any]]) -> list[tuple[Any, ...]]:
     """By the model."""
     (step,) = job.keyed
-    found = Found()
-    order = sorted(rows, key=lambda row: tuple(row[name] for name in ("ts", "device", "epoch", "seq", "row")))
-    Memory(step).feed(order, found)
-    assert not found.late
-    return sorted(map(result, found.results["changes"]))
+    states, found = {}, []
+    for row in sorted(rows, key=lambda row: tuple(row[name] for name in ("ts", "device", "epoch", "seq", "row"))):
+        state = dict(states.get((row["device"], row["name"]), step.state))
+        with contextlib.suppress(ValueError):
+            given = step.function(row, state) or []
+            states[row["device"], row["name"]] = state
+            found += [{**row, **one, OF_ROW: row["ts"]} for one in ([given] if isinstance(given, dict) else given)]
+    return sorted(map(result, found))
 
 
 def result(row: dict[str, Any]) -> tuple[Any, ...]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import socketserver
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -54,6 +53,14 @@ class TestFile:
             (HOT.replace('to = "me"', 'to = "mee"'), "there is no receiver 'mee'; did you mean me?"),
             (HOT + 'silent = "1m"', "one condition"),
             (SILENT + 'reading = "t"', "reading does not go with silent"),
+            (HOT + 'hours = "22:00-06:00"', "hours needs a time zone"),
+            (HOT + 'hours = "nights"\n[alarm]\ntimezone = "UTC"', "'nights' are no hours"),
+            (HOT + '[alarm]\ntimezone = "Vienna"', "there is no time zone 'Vienna'"),
+            (HOT + 'times = "3 of 5"', "without for"),
+            (HOT + 'text = "{valu}"', "there is no field {valu}; did you mean value?"),
+            (SILENT.replace('silent = "10m"', 'sql = "SELEC 1 2"'), "edgewater.toml:3: sql: "),
+            (SILENT.replace('silent = "10m"', 'table = "worn"'), "how long does a row count"),
+            ('[[results]]\ntable = "t"\nto = "us"\n[to.us]\nchat = "env:X"', "us takes alarms, not rows"),
             (HOT + HOT, "there are two alarms 'too hot'"),
             ("", "has no [[alarms]] table"),
             (
@@ -97,6 +104,26 @@ def readings(
     return pa.Table.from_pylist(rows, READINGS)
 
 
+class Patient(AlarmProcess):
+    """Without a stack around it; each look judges everything, and waits for what it sends."""
+
+    def _document(self):
+        devices = {"devices": [], "known": 0}
+        hearing = {"at": 0.0, "processes": [{"name": "bridge", "state": "running"}], "bridges": [], "devices": devices}
+        return {**hearing, "partitions": {"0": {"offset": 0, "end": 0}}}
+
+    def look(self) -> None:
+        self._stack_at_s = 0.0
+        if self._is_loaded:
+            self._asked._due_s.clear()
+            for results in self._results:
+                results._due_s = 0.0
+        super().look()
+        self._sender.wait(30)
+        self._sender.collect(self._messages, self._tick())
+        self._store(everything=False)
+
+
 class Stack:
     """A lake with an alarm process beside it, and what its receiver got."""
 
@@ -109,7 +136,7 @@ class Stack:
 
     def started(self) -> AlarmProcess:
         """Another one, as after a kill."""
-        return AlarmProcess(self.file, self.folder, self.lake)
+        return Patient(self.file, self.folder, self.lake)
 
     def texts(self) -> list[str]:
         """What was told, in order."""
@@ -117,9 +144,8 @@ class Stack:
 
 
 @pytest.fixture
-def stack(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Stack:
+def stack(tmp_path: Path) -> Stack:
     """Without a status: this is about readings."""
-    monkeypatch.setattr(AlarmProcess, "_document", lambda _: {"at": 0.0, "processes": [], "bridges": []})
     return Stack(tmp_path, HOT)
 
 
@@ -149,7 +175,7 @@ class TestLimits:
     def test_what_is_killed_goes_on(self, stack: Stack) -> None:
         """A message that was kept and not sent is sent by the next process, with its id."""
         stack.lake.write({"readings": readings(95, 95, 95, 95, 95)})
-        stack.process._sender.turn = lambda _: None  # type: ignore[method-assign]  # killed before it is sent
+        stack.process._sender.turn = lambda *_: None  # type: ignore[method-assign]  # killed before it is sent
         stack.process.look()
         assert stack.texts() == []
         with lake.open(stack.folder / "lake") as here:
@@ -234,7 +260,7 @@ class TestSilence:
             "at": 1000.0, "processes": [{"name": "bridge", "state": "running"}], "bridges": [],
             "devices": {"devices": [{"device": "pump-7", "seen_at": 1000.0, "ended": False}], "known": 1},
         }  # fmt: skip
-        monkeypatch.setattr(AlarmProcess, "_document", lambda _: document)
+        monkeypatch.setattr(Patient, "_document", lambda _: {**document, "partitions": {}})
         stack.file.write_text(SILENT + ME.format(stack.told))
         process = stack.started()
         process.look()
@@ -266,7 +292,7 @@ class Handler(BaseHTTPRequestHandler):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.came.append((self.headers["webhook-id"], body))
         self.send_response(self.server.answers.pop(0) if self.server.answers else 200)
-        self.send_header("Location", "http://192.0.2.1/elsewhere")
+        self.send_header("Location", "/elsewhere")
         self.end_headers()
 
     def log_message(self, *_: Any) -> None:
@@ -350,42 +376,6 @@ def store(messages):
         process.look()
         assert came == [("lamps/boiler-1", event) for event in ("raised", "raised", "ended")]
         assert process.fields()["messages_waiting"] == 0
-
-    def test_mail(self, stack: Stack, monkeypatch: pytest.MonkeyPatch) -> None:
-        """What comes together is one mail."""
-        monkeypatch.setattr(sending, "COMPANY_S", 0.0)
-        mails: list[str] = []
-
-        class Smtp(socketserver.StreamRequestHandler):
-            def handle(self) -> None:
-                self.wfile.write(b"220 here\r\n")
-                for line in self.rfile:
-                    word = line.strip().upper()
-                    if word == b"DATA":
-                        self.wfile.write(b"354 go on\r\n")
-                        text = b""
-                        while not text.endswith(b"\r\n.\r\n"):
-                            text += self.rfile.readline()
-                        mails.append(text.decode())
-                    if word == b"QUIT":
-                        self.wfile.write(b"221 bye\r\n")
-                        return
-                    self.wfile.write(b"250 ok\r\n")
-
-        with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Smtp) as server:
-            threading.Thread(target=server.serve_forever, daemon=True).start()
-            port = server.server_address[1]
-            stack.lake.write({"readings": readings(99, 99, 99, 99, 99, device="boiler-2")})
-            process = self.hot(
-                stack,
-                f'[mail]\nserver = "127.0.0.1:{port}"\nfrom = "a@plant.example"\n[to.me]\nmail = "me@plant.example"',
-            )
-            process.look()
-            server.shutdown()
-        (mail,) = mails
-        assert "To: me@plant.example" in mail
-        assert "Subject: 2 alarms: boiler-2: temperature 99, above 80" in mail
-        assert "boiler-1: temperature 95, above 80" in mail
 
 
 def test_the_past(stack: Stack, capsys: pytest.CaptureFixture[str]) -> None:

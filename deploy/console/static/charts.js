@@ -56,9 +56,10 @@ async function draw() {
   else {
     drawn = key; plots = new Map();
     fill("#plots", groups.map((name, row) => {
+      const units = [...new Set(lines.filter((line) => line.name === name).flatMap((line) => Object.entries(answers.get(line.device).units || {}).filter(([reading]) => reading === name).map(([, unit]) => unit)))];
       const where = h("div.plot", { role: "img", "aria-label": `${name} over time; figures in the table below` });
       requestAnimationFrame(() => { if (where.isConnected) plots.set(name, plot(where, { lines: of(name), from, to, height: groups.length > 1 ? 200 : 400, onzoom: go, oncursor: row ? null : cursor })); });
-      return h("section", {}, h("h3", {}, said(name)), where);
+      return h("section", {}, h("h3", {}, said(name), units.length > 0 && h("span.soft", {}, " ", said(units.join(", ")))), where);
     }));
   }
   fill("#note", lines.length ? `Each point is ${stepText(step)}: the line is the mean, the band goes from lowest to highest. Drag to see less time, Escape goes back.` : "");

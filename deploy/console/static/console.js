@@ -29,7 +29,7 @@ function fill(where, ...children) {
 const said = (text) => h("bdi", {}, String(text).replace(/[\u0000-\u001f\u007f-\u009f\u200b\u200e\u200f\u202a-\u202e\u2066-\u2069]/g, "\ufffd"));
 const saidLines = (text) => String(text).split("\n").flatMap((line, i) => [i ? "\n" : "", said(line)]);
 const deviceAt = (name) => "device.html?id=" + encodeURIComponent(name);
-const deviceLink = (name) => h("a", { href: deviceAt(name), title: name }, name ? said(name) : "(no name)");
+const deviceLink = (name, called = name) => h("a", { href: deviceAt(name), title: name }, name ? said(called) : "(no name)");
 const mark = (level) => h("span.mark." + level, { "aria-hidden": "true" });
 
 let skew = 0; // by how much the server's clock is ahead of this one
@@ -103,6 +103,7 @@ async function get(path, asked = {}, options = {}) {
   throw Object.assign(new Error(error || `The console failed (${answer.status}); its log says why: edgewater logs`), { status: answer.status });
 }
 const data = async (path, asked, options) => (await get(path, asked, options)).json();
+const submit = (what, body) => data("do/" + what, {}, { method: "POST", body: JSON.stringify(body) });
 /** Who is signed in, and whether they may change things. */
 const me = data("me");
 const wrong = (error) => h("div.notice.bad", {}, h("pre", {}, error.message));
@@ -149,7 +150,7 @@ addEventListener("pageshow", (event) => { if (event.persisted) listen(); });
 setInterval(connected, 2000);
 
 // --- the frame -------------------------------------------------------------------------------------
-const PAGES = [["index", "Overview"], ["devices", "Devices"], ["charts", "Charts"], ["ask", "Ask"], ["jobs", "Jobs"], ["import", "Import"]];
+const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms"], ["charts", "Charts"], ["ask", "Ask"], ["jobs", "Jobs"], ["import", "Import"]];
 (() => {
   const here = document.body.dataset.page, at = (page) => (page === "index" ? "./" : page + ".html");
   const link = ([page, name]) => h("a", { href: at(page), "aria-current": page === here ? "page" : null }, name);
@@ -200,5 +201,6 @@ const PAGES = [["index", "Overview"], ["devices", "Devices"], ["charts", "Charts
   document.addEventListener("keydown", (event) => { if ((event.ctrlKey || event.metaKey) && event.key.toLowerCase() === "k") { event.preventDefault(); open(); } });
   for (const button of document.querySelectorAll("[data-find]")) button.addEventListener("click", (event) => { event.preventDefault(); open(); });
   me.then(({ user }) => { for (const el of document.querySelectorAll(".who")) fill(el, user ? h("a", { href: "signin.html" }, "Signed in as ", said(user)) : ""); }, () => {});
+  live(({ alarms_open: lasting }) => fill('.side a[href="alarms.html"]', "Alarms", lasting > 0 && h("span.bad", {}, num(lasting))));
   listen();
 })();

@@ -9,10 +9,10 @@ let values = new Map(), valued = 0; // device -> reading -> its last number, and
 /** Some readings with their last numbers, as far as they are known. */
 function latest(one) {
   const known = values.get(one.device), names = one.readings.slice(0, 3), more = one.readings.length - names.length;
-  return [names.map((name, i) => [i ? ", " : "", h("span.soft", {}, said(name)), known?.has(name) ? " " + figure(known.get(name)) : ""]), more ? h("span.soft", {}, ` and ${more} more`) : ""];
+  return [names.map((name, i) => [i ? ", " : "", h("span.soft", {}, said(name)), known?.has(name) ? [" " + figure(known.get(name)), one.register?.[name + ".unit"] && [" ", said(one.register[name + ".unit"])]] : ""]), more ? h("span.soft", {}, ` and ${more} more`) : ""];
 }
 const COLUMNS = [
-  { head: "Device", slot: "a", cell: (one) => deviceLink(one.device) },
+  { head: "Device", slot: "a", cell: (one) => [deviceLink(one.device, one.register?.name), one.register?.site && h("span.soft", {}, " ", said(one.register.site))] },
   { head: "State", slot: "c", cell: (one) => (one.trouble ? h("span.line", {}, mark("warn"), said(one.trouble)) : phone(h("span", { "data-of": one.device }, latest(one)))) },
   { head: "Last values", cut: true, cell: (one) => h("span", { "data-of": one.device }, latest(one)) },
   { head: "Rows", num: true, slot: "d", cell: (one) => [num(one.rows), phone(" rows")] },

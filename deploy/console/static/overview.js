@@ -26,10 +26,10 @@ live((now) => {
     return;
   }
   const first = runs && !devices.known && !needs.length;
-  const heading = first ? "Edgewater runs. No device has sent anything yet." : needs.length ? count(needs.length, "thing needs", "things need") + " a look" : "All is well";
-  changed($("#well"), heading, needs.length || first ? heading : [mark("well"), heading]);
+  const heading = first ? "Edgewater runs. No device has sent anything yet." : needs.length ? count(needs.length, "thing needs", "things need") + " a look" : now.alarms_open ? count(now.alarms_open, "alarm lasts", "alarms last") : "All is well";
+  changed($("#well"), heading, needs.length || first ? heading : now.alarms_open ? h("a", { href: "alarms.html" }, heading) : [mark("well"), heading]);
   fill("#sum", first ? "This page changes by itself when the first row comes." : !runs ? { starting: "It is starting.", stopping: "It is being ended." }[now.state] || "Tables can be asked; nothing new comes. This starts it again:" :
-    (off ? `${num(off)} of ${count(devices.known, "device")} ${off === 1 ? "needs" : "need"} a look.` : devices.known === 1 ? "1 device is known, and it needs no look." : `${num(devices.known)} devices are known, and none needs a look.`) + (lake.fresh_s == null ? "" : ` A reading can be queried ${span(Math.round(lake.fresh_s * 10) * 100)} after it was measured.`));
+    (off ? `${num(off)} of ${count(devices.known, "device")} ${off === 1 ? "needs" : "need"} a look.` : devices.known === 1 ? `1 device is known${now.alarms_open ? "" : ", and it needs no look"}.` : `${num(devices.known)} devices are known${now.alarms_open ? "" : ", and none needs a look"}.`) + (lake.fresh_s == null ? "" : ` A reading can be queried ${span(Math.round(lake.fresh_s * 10) * 100)} after it was measured.`));
   const ended = !runs && !["starting", "stopping"].includes(now.state);
   steps.hidden = !first && !ended;
   if (ended) changed(steps, "ended", command("edgewater up" + inDirectory()));

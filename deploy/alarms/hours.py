@@ -1,0 +1,45 @@
+"""Times of the week, as people write them: `22:00-06:00`, `Sat-Sun`, `Mon-Fri 18:00-07:00`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import datetime, tzinfo
+
+from edgewater.errors import RejectError, quoted
+
+__all__ = ["Hours"]
+
+_DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
+_DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]?\d|2[0-3]):[0-5]\d|24:00)"
+_WRITTEN = re.compile(f"(?:{_DAY}(?:-{_DAY})?)?(?:{_TIME}-{_TIME})?")
+_DAY_MINUTES = 24 * 60
+
+
+class Hours:
+    """`at in hours`. A night belongs to the day on which it begins. RejectError: a text is none of these."""
+
+    def __init__(self, texts: Iterable[str], zone: tzinfo) -> None:
+        self._zone = zone
+        self._spans: list[tuple[int, int]] = []
+        """Minute of the week, and how many."""
+        for text in texts:
+            found = _WRITTEN.fullmatch(text.lower().replace(" ", ""))
+            if found is None or not found[0]:
+                raise RejectError(
+                    f'{quoted(text)} are no hours; write "22:00-06:00", "Sat-Sun" or "Mon-Fri 18:00-07:00"'
+                )
+            first, last = _DAYS.index(found[1] or "mon"), _DAYS.index(found[2] or found[1] or "sun")
+            start, end = _minute(found[3] or "0:00"), _minute(found[4] or "0:00")
+            minutes = (end - start) % _DAY_MINUTES or _DAY_MINUTES
+            self._spans += [((first + day) * _DAY_MINUTES + start, minutes) for day in range((last - first) % 7 + 1)]
+
+    def __contains__(self, at: datetime) -> bool:
+        local = at.astimezone(self._zone)
+        minute = local.weekday() * _DAY_MINUTES + local.hour * 60 + local.minute
+        return any((minute - start) % (7 * _DAY_MINUTES) < minutes for start, minutes in self._spans)
+
+
+def _minute(text: str) -> int:
+    hour, _, minute = text.partition(":")
+    return int(hour) * 60 + int(minute)

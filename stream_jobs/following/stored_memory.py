@@ -1,0 +1,106 @@
+"""What a job remembers, as entries in the table `job_memory`: each transaction has those that changed.
+
+**Delivery**: entries and results are one transaction, on a chain of the job's own. Of two processes the second finds
+that out at its commit, and loads what the first has stored.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from edgewater.errors import FencedError, RetryError
+from lake.commits import Commits
+from lake.snapshot import JOB_MEMORY, Snapshot
+from lake.tables.schema import FOLD
+from lake.tables.staging import Link, Removal
+
+__all__ = ["GONE", "Entries", "StoredMemory"]
+
+SCHEMA = pa.schema(
+    [
+        pa.field("job", pa.string(), metadata={FOLD: b"key"}),
+        pa.field("step", pa.string(), metadata={FOLD: b"key"}),
+        pa.field("entry", pa.string(), metadata={FOLD: b"key"}),
+        pa.field("version", pa.int64(), metadata={FOLD: b"max"}),
+        pa.field("value", pa.binary(), metadata={FOLD: b"last(version)"}),
+    ]
+)
+GONE = b""
+"""The value that takes an entry away."""
+_TRIES_MAX = 20
+
+Entries = dict[str, bytes]
+"""Of one step. An entry is its kind and JSON: `key ["pump","t"]`, or `seq ["pump",123]` for the last seq read."""
+
+
+class StoredMemory:
+    """Of one job; `load` it first."""
+
+    def __init__(self, lake: Commits, job: str) -> None:
+        self._lake = lake
+        self._job = job
+        self._chain = f"{job}/memory"
+        self._version = 0
+        self.transaction = 0
+
+    def load(self) -> defaultdict[tuple[str, str], Entries]:
+        """(step, kind) -> entries. RetryError."""
+        self.transaction = self._lake.chain(self._chain, 0).transaction
+        snapshot = self.snapshot()
+        found = defaultdict[tuple[str, str], Entries](dict)
+        if JOB_MEMORY not in snapshot.tables:
+            return found
+        sql = f"""SELECT step, split_part(entry, ' ', 1) AS kind, entry, version, value FROM {JOB_MEMORY}_partials
+            WHERE job = ? AND value IS NOT NULL ORDER BY version"""  # noqa: S608 - a constant
+        rows = snapshot.query(sql, [self._job]).arrow()
+        self._version = pc.max(rows["version"]).as_py() or 0
+        for group in rows.group_by(["step", "kind"]).aggregate([]).to_pylist():
+            own = rows.filter((pc.field("step") == group["step"]) & (pc.field("kind") == group["kind"]))
+            entries = dict(zip(own["entry"].to_pylist(), own["value"].to_pylist(), strict=True))
+            for name in [name for name, value in entries.items() if value == GONE]:
+                del entries[name]
+            found[group["step"], group["kind"]] = entries
+        return found
+
+    def snapshot(self) -> Snapshot:
+        """One that has the job's last transaction. RetryError: there is none yet."""
+        while (snapshot := self._lake.snapshot(held=False)).transaction < self.transaction:
+            if self._lake.publish() < self.transaction:
+                raise RetryError(f"transaction {self.transaction} is not visible yet")
+        return snapshot
+
+    def commit(
+        self,
+        appends: Mapping[str, pa.Table],
+        changed: Mapping[str, Entries],
+        removals: Callable[[Snapshot], Mapping[str, Removal]] | None = None,
+    ) -> None:
+        """One transaction with rows, and each step's entries that changed. RetryError: `load` again."""
+        rows = [
+            {"job": self._job, "step": step, "entry": entry, "version": self._version + 1, "value": value}
+            for step, entries in changed.items()
+            for entry, value in entries.items()
+        ]
+        if rows:
+            appends = {**appends, JOB_MEMORY: pa.Table.from_pylist(rows, SCHEMA)}
+        link = Link(
+            job=self._chain, partition=0, origin_transaction=self.transaction, offset=0, topic_id="",
+            last_record_crc=None, state=b"",
+        )  # fmt: skip
+        for _ in range(_TRIES_MAX):
+            gone = {} if removals is None else removals(self.snapshot())
+            try:
+                self.transaction = self._lake.commit(self._lake.prepare(appends, [link], removals=gone))
+            except FencedError as error:
+                if getattr(error, "reason", "") not in ("files", "schema"):
+                    raise RetryError(f"another process runs job {self._job}, too: {error}") from None
+                self._lake.publish()
+            else:
+                self._version += 1
+                self._lake.publish()
+                return
+        raise RetryError(f"the tables of job {self._job} are changed all the time")

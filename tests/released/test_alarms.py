@@ -1,0 +1,28 @@
+"""A lake of commit 2a3e8d6: five readings of 95, the open alarm that was told of them, and a step's memory."""
+
+from __future__ import annotations
+
+import tarfile
+from pathlib import Path
+
+from edgewater.clock import SystemClock
+from stream_jobs.following.follower import Follower
+from tests.property.test_following import made_job
+from tests.unit.test_alarms import HOT, Stack, readings
+
+
+def test_an_open_alarm_and_a_memory_go_on(tmp_path: Path) -> None:
+    """The alarm is not told again, and its end is."""
+    with tarfile.open(Path(__file__).with_name("2a3e8d6-alarms.tar.xz")) as sample:
+        sample.extraction_filter = getattr(tarfile, "data_filter", None)
+        sample.extractall(tmp_path)  # noqa: S202 - our own
+    stack = Stack(tmp_path, HOT)
+    for seq, value in ((10, 90), (11, 20)):
+        assert stack.texts() == []
+        stack.lake.write({"readings": readings(value, seq=seq, ago_s=0)})
+        stack.started().look()
+    (text,) = stack.texts()
+    assert text.startswith("Over: boiler-1: temperature 95, above 80")
+    Follower(stack.lake, made_job(), SystemClock()).look()
+    found = stack.lake.snapshot().query("FROM changes ORDER BY ts").arrow()
+    assert found["number"].to_pylist() == [2, 3, 3, 4, 5, 6, 6, 7]
