@@ -166,13 +166,17 @@ class PointsWorld:
         """All that the spools have accepted so far lands; row by row it is what the ledgers say, and the snapshots on
         the way agree with themselves."""
         spools = dict(zip(self.chain.devices, self.chain.spools(), strict=True))
-        marks = {
-            (device, epoch): last
-            for device, path in spools.items()
-            for epoch, (_, last) in spool_epochs(path).items()
-            if last > self._checked.get((device, epoch), 0)
-        }
-        assert marks, "the devices accept nothing any more"
+
+        def unchecked() -> dict[tuple[str, int], int]:
+            return {
+                (device, epoch): last
+                for device, path in spools.items()
+                for epoch, (_, last) in spool_epochs(path).items()
+                if last > self._checked.get((device, epoch), 0)
+            }
+
+        # A kill and a start may both be over before the spool's next commit.
+        marks = until(unchecked, _LAND_S, "the devices to accept more")
         until(lambda: self._landed(marks), _LAND_S, f"what was accepted to land: {marks}", poll_s=0.1)
         new = {key: range(self._checked.get(key, 0) + 1, last + 1) for key, last in marks.items()}
         accepted: Counter[Row] = Counter()

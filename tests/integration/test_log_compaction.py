@@ -129,7 +129,10 @@ def test_deleted_records_are_gone_for_good(tmp_path: Path) -> None:
             producer.flush(20)
 
         def on_disk() -> int:
-            return sum(path.stat().st_size for path in (tmp_path / "log" / "t-0").glob("*.log"))
+            try:
+                return sum(path.stat().st_size for path in (tmp_path / "log" / "t-0").glob("*.log"))
+            except FileNotFoundError:  # deleted between the two looks
+                return on_disk()
 
         before = on_disk()
         assert admin.delete_records({PARTITION: 500})[PARTITION]["low_watermark"] == 500
