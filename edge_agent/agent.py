@@ -5,7 +5,8 @@
 and back, for functions on_topic: network thread -> mailboxes -> main thread -> function processes.
 
 On SIGTERM or SIGINT the functions send what they have (STOP_PATIENCE_S); with `drain_timeout_s` the sender then goes on
-until everything accepted is durable in the log, or the time is over. A second signal ends the waiting.
+until everything accepted is durable in the log, or the time is over. A second signal ends the waiting. On SIGUSR1
+the files that have changed are loaded again, and the functions of the others go on.
 
 A function file is looked at before anything starts; when none of the sources can be loaded the agent ends, since a
 person has to act; when some can, those go on, and the others are tried again.
@@ -34,6 +35,7 @@ from edgewater.protocol import acknowledgements, topics
 from edgewater.status import StatusFile
 
 from .agent_settings import PRIORITY_DEFAULT, AgentSettings, checked, device_of
+from .calls.answering import Answering
 from .certificates.renewal import IdentityUpkeep
 from .clock.correction import keeper_for
 from .clock.machine import Machine
@@ -72,6 +74,10 @@ def sources_of(files: Sequence[str], builtins: str) -> list[Source]:
     return [Source(str(Path(file).resolve())) for file in files] + [Source(name, builtin=True) for name in names]
 
 
+def _content(source: Source) -> int:
+    return hash(Path(source.path).read_bytes())
+
+
 class Agent:
     """One agent; `run` in the main thread until a signal."""
 
@@ -102,18 +108,21 @@ class Agent:
         self._supervisor = Supervisor(
             sources, self._submit, self._clock, batch_rows=settings.batch_rows,
             flush_interval_s=settings.flush_interval_s,
-            want=lambda filters: self.sender.want(filters),  # noqa: PLW0108 - there is no sender yet
+            want=lambda filters: self._calls.want(filters),  # noqa: PLW0108 - there is no sender yet
             http=HttpSettings(
                 settings.http_host, settings.http_port, settings.http_body_bytes_max, settings.http_connections_max
             ),
             start=self._warm.start,
         )  # fmt: skip
-        self._connect.take = self._supervisor.message
         self.sender = Sender(
             self._spool, uplink, reconnect, connect=self._connect, clock=self._clock, answer=self._supervisor.answer,
             subscribed=self._supervisor.subscribed, commit_interval_s=settings.spool_commit_interval_s,
             clock_keeper=keeper_for(self._spool, Machine(), settings.clock_wait_s),
         )  # fmt: skip
+        self._calls = Answering(settings, self._supervisor, self.sender, lambda: self.status_fields("running"))
+        self._connect.take = self._calls.take
+        self._files = {source: _content(source) for source in sources if not source.builtin}
+        self._renew = False
         self._status = StatusFile(settings.run_dir or None, f"agent-{self.device}")
         self._status_at_s = 0.0
         self._notifier = Notifier()
@@ -123,7 +132,7 @@ class Agent:
     def _submit(self, token: Token, function: str, version: bytes, batch: Batch) -> None:
         new = NewBatch(
             batch.stream, batch.rows, batch.body, function, version,
-            self._priorities.get(batch.stream, PRIORITY_DEFAULT),
+            self._priorities.get(batch.stream, PRIORITY_DEFAULT), batch.trace,
         )  # fmt: skip
         self.sender.submit(Submitted(token, new))
 
@@ -158,10 +167,25 @@ class Agent:
         signal.set_wakeup_fd(self._supervisor.wake_descriptor, warn_on_full_buffer=False)
         signal.signal(signal.SIGTERM, took)
         signal.signal(signal.SIGINT, took)
+        signal.signal(signal.SIGUSR1, lambda *_: setattr(self, "_renew", True))
+
+    def _renew_changed(self) -> None:
+        self._renew = False
+        for source, before in self._files.items():
+            try:
+                check_syntax(Path(source.path))
+                self._files[source] = _content(source)
+            except (EdgewaterError, OSError) as error:
+                log.warning("%s; the version before goes on", error)
+            if self._files[source] != before:
+                self._supervisor.renew(source)
 
     def _poll_while(self, condition: Callable[[], bool], state: str) -> None:
         while condition() and self.sender.failure is None:
-            self._supervisor.poll(max(0.0, self._status_at_s - self._clock.monotonic_s()))
+            if self._renew:
+                self._renew_changed()
+            self._supervisor.poll(max(0.0, min(self._status_at_s - self._clock.monotonic_s(), self._calls.pause_s)))
+            self._calls.turn()
             if self._supervisor.deserted:
                 self._warm.close()
             if self._supervisor.unloadable:
@@ -172,6 +196,7 @@ class Agent:
                 if self._identity is not None and self._identity.poll(bool(self.sender.status.connected_url)):
                     self._connect.come_anew()
                     self.sender.connect_anew()
+                self._calls.listen()
                 self._write_status(state)
                 self._notify(now_s)
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from edgewater import limits
 from edgewater.certificates.identity import holder_of
 from edgewater.errors import RejectError, SettingsError, quoted
+from edgewater.listening import is_loopback
 from edgewater.mqtt_url import MQTT_URL_DEFAULT, parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.protocol.balancing import STRATEGIES
 from edgewater.protocol.names import check_device, check_stream, device_name
@@ -21,7 +22,7 @@ from edgewater.settings import setting
 from .spool.epochs import PRIORITIES
 from .spool.overflow import POLICIES
 
-__all__ = ["AgentSettings", "checked", "default_device", "device_of", "parse_priorities"]
+__all__ = ["AgentSettings", "checked", "default_device", "device_of", "parse_priorities", "takes_calls"]
 
 PRIORITY_DEFAULT = 1
 
@@ -92,9 +93,21 @@ class AgentSettings:
     http_connections_max: int = setting(
         100, help="connections at once to a WSGI function; further ones wait", minimum=1, maximum=10_000
     )
+    calls: str = setting(
+        "auto", help="whether a gateway may call functions and read the log; auto: where each broker is on this "
+        "machine or reached with identity", choices=("auto", "on", "off"),
+    )  # fmt: skip
+    weight: float = setting(1.0, help="this device's share of calls, for weighted and hash", minimum=0, maximum=1000)
     drain_timeout_s: float = setting(
         0.0, help="on SIGTERM: keep sending for so long; exit status 3 when batches remain", minimum=0, maximum=86_400
     )
+
+
+def takes_calls(settings: AgentSettings) -> bool:
+    """Not unasked through a broker at which anybody might speak as a gateway."""
+    brokers = [parse_mqtt_url(one.url) for one in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
+    trusted = all(is_loopback(broker.host) or (broker.tls and settings.identity) for broker in brokers)
+    return trusted if settings.calls == "auto" else settings.calls == "on"
 
 
 def default_device() -> str:

@@ -21,13 +21,14 @@ SECTIONS = {
     "bridge": "stream_jobs.bridge.bridge_settings:BridgeSettings",
     "worker": "stream_jobs.worker.worker_settings:WorkerSettings",
     "mapping": "stream_jobs.sources.mapping_settings:MappingSettings",
+    "gateway": "deploy.gateway.gateway_settings:GatewaySettings",
     "mosquitto": "deploy.broker.mosquitto_conf:MosquittoSettings",
     "ca": "deploy.certificates.ca_settings:CaSettings",
     "kafka": "deploy.kafka.kafka_cluster:KafkaSettings",
 }
 """Section -> module:class of its settings, in the order in which rows pass them."""
 
-TABLES = ("alarm", "alarms", "home_assistant", "jobs", "mail", "mappings", "results", "to", "up")
+TABLES = ("alarm", "alarms", "calls", "home_assistant", "jobs", "mail", "mappings", "results", "to", "up")
 """Further tables of a settings file, whose parts read them in their own way."""
 
 

@@ -21,6 +21,7 @@ from itertools import zip_longest
 from typing import Literal, NamedTuple
 
 from edgewater.errors import SettingsError, quoted
+from edgewater.protocol.calls import ANSWER, CALL, WANTED
 from edgewater.protocol.topics import ack_topic, shard_filters
 
 from .mqtt_delivery import matches
@@ -32,7 +33,7 @@ EVERY_NAME = "%u"
 GRANTS_MAX = 1000
 ANSWERS_MAX = 20_000
 REMEMBERED_CHARACTERS_MAX = 200
-_SERVICES = ("bridge", "operator", "worker")
+_SERVICES = ("bridge", "gateway", "operator", "worker")
 _ACCESS: dict[str, tuple[Action, ...]] = {
     "read": ("read",), "write": ("publish to",), "readwrite": ("read", "publish to"), "deny": (),
 }  # fmt: skip
@@ -50,13 +51,21 @@ class Rule(NamedTuple):
 
 
 def rules(*, mapped: Iterable[str] = (), grants: Iterable[Rule] = ()) -> list[Rule]:
-    """What devices, bridges and mappings need, and `grants`; `mapped` are the filters that mappings subscribe to.
+    """What devices and services need, and `grants`; `mapped` are the filters that mappings subscribe to.
 
     Clients without a name, as third-party devices, publish and read what is mapped, and nothing of Edgewater's devices.
     """
     answers = ack_topic("x").removesuffix("x")
     found = [Rule(EVERY_NAME, "write", each.removesuffix("+") + EVERY_NAME) for each in shard_filters()]
     found.append(Rule(EVERY_NAME, "read", answers + EVERY_NAME))
+    found += [Rule(EVERY_NAME, "read", CALL + EVERY_NAME), Rule(EVERY_NAME, "read", WANTED + "+")]
+    found.append(Rule(EVERY_NAME, "write", f"{ANSWER}+/{EVERY_NAME}"))
+    for name in ("service:gateway", "service/gateway"):
+        found += [
+            Rule(name, "write", CALL + "+"),
+            Rule(name, "write", WANTED + "+"),
+            Rule(name, "read", ANSWER + "+/+"),
+        ]
     foreign = sorted(set(mapped))
     for name in ("service:bridge", "service/bridge"):
         found += [Rule(name, "read", each) for each in shard_filters()]

@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from deploy.cli.gateway import add_support_command
 from deploy.cli.register import add_register_commands
 from deploy.stack.directory import DIRECTORY_DEFAULT
 
@@ -38,7 +39,9 @@ def add_devices_command(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--json", action="store_true", help="for programs: one JSON object a line")
     parser.set_defaults(run=_run)
-    add_register_commands(parser.add_subparsers(dest="devices_command", metavar="COMMAND"))
+    commands = parser.add_subparsers(dest="devices_command", metavar="COMMAND")
+    add_register_commands(commands)
+    add_support_command(commands)
 
 
 def _run(arguments: argparse.Namespace) -> int:

@@ -8,6 +8,7 @@
     GET  /api/device            ?id=
     GET  /api/series            ?device= &from= &to= &points= &name= (Unix seconds)
     GET  /api/alarms            open ones, those of the last 30 days, and the rules
+    GET  /api/calls             the last calls through the gateway, and who serves them
     GET  /api/jobs              jobs, and dead letters by their reason
     GET  /api/letter            ?id= of a dead letter: as it came
     GET  /api/tables            tables and their columns
@@ -85,6 +86,7 @@ class Console:
             Route("/api/series", self._series),
             Route("/api/alarms", self._alarms),
             *(Route(f"/api/do/{what}", self._change, methods=["POST"]) for what in ("confirm", "mute", "register")),
+            Route("/api/calls", self._calls),
             Route("/api/jobs", self._jobs),
             Route("/api/letter", self._letter),
             Route("/api/tables", self._tables),
@@ -179,6 +181,10 @@ class Console:
         found = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": alive.get("alarms", False)}
         content = msgspec.json.encode({**found, "rules": files.get("alarms", {}).get("rules", [])})
         return Response(content, media_type="application/json")
+
+    def _calls(self, _: Request) -> Response:
+        files, alive = read_parts(self._watch.directory)
+        return JSONResponse(files["gateway"] if alive.get("gateway") else {})
 
     async def _change(self, request: Request) -> Response:
         from .changes import make_change

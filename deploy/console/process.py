@@ -13,13 +13,12 @@ import contextlib
 import os
 import signal
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
-import uvicorn
-
 from deploy.stack.stack import client_host
-from edgewater.listening import cannot_listen, host_port, is_loopback
+from deploy.web_server import WebServer, listening
+from edgewater.listening import host_port, is_loopback
 from edgewater.status import StatusFile
 
 from .access import Access
@@ -35,13 +34,6 @@ _NICE = 10
 _END_S = 2
 
 
-class _Server(uvicorn.Server):
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        """Ours say when to end."""
-        yield
-
-
 def run(directory: Path, host: str, port: int, run_dir: Path | None, ready: Callable[[str], None]) -> int:
     """Serve in the foreground; `ready` is told the address. StopError: no port, or no reading of the users."""
     with contextlib.suppress(OSError):
@@ -49,11 +41,7 @@ def run(directory: Path, host: str, port: int, run_dir: Path | None, ready: Call
     _give_way()
     if not has_users(directory) and not is_loopback(host):
         host = HERE[0]
-    try:
-        listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
-    except OSError as error:
-        raise cannot_listen(host, port, error) from None
-    with listener:
+    with listening(host, port) as listener:
         return asyncio.run(_serve(directory, host, listener, run_dir, ready))
 
 
@@ -72,18 +60,13 @@ async def _serve(
     console = Console(watch)
     console.app.names = HERE if host in HERE else (*HERE, host)
     console.app.access = Access(Users(directory), elsewhere=not is_loopback(host))
-    config = uvicorn.Config(
-        console.app, loop="asyncio", http="h11", ws="none", lifespan="off", log_config=None, log_level="warning",
-        access_log=False, server_header=False, proxy_headers=False, timeout_graceful_shutdown=_END_S,
-    )  # fmt: skip
-    config.load()
-    others = None
+    others = tls = None
     if not is_loopback(host):
         from .for_others import ForOthers
 
         others = ForOthers(directory, host)
-        config.ssl, console.app.names = others.context(), others.names
-    server = _Server(config)
+        tls, console.app.names = others.context(), others.names
+    server = WebServer(console.app, tls, _END_S)
 
     def end() -> None:
         console.ending.set()

@@ -32,6 +32,7 @@ def greeting(
     taken: Mapping[str, str],
     join: str = "",
     console: str = "",
+    gateway: str = "",
 ) -> str:
     """The whole text; `taken` says why `mqtt` or `http` is not at its usual port, `join` brings other machines,
     `console` is its line."""
@@ -43,6 +44,7 @@ def greeting(
     lines += [f"          {redacted(urls)}   (devices there are heard, too)" for urls in configuration.further_brokers]
     lines += [f"  HTTP    {url}{_why(taken, 'http')}" for url in http_urls]
     lines += [
+        *([f"  calls   {gateway}/f/NAME/"] if gateway else ()),
         f"  log     {addresses.bootstrap_servers}   (for Kafka clients)",
         f"  lake    {addresses.lake}",
         *([f"  {console}"] if console else ()),

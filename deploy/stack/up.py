@@ -25,6 +25,7 @@ from typing import Any, TextIO
 from deploy.broker.mqtt_settings import MqttSettings
 from deploy.console.part import line as console_line
 from deploy.console.part import start_console
+from deploy.gateway.part import start_gateway
 from edgewater.errors import StopError, quoted
 from edgewater.mqtt_url import MQTT_PORT
 from edgewater.protocol.names import check_device, device_name
@@ -104,6 +105,7 @@ class Up:
         self._news = News(options.directory)
         self._agent = ""
         self._console_port = 0
+        self._gateway = ""
         self._stack = Stack(
             options.directory, configuration=self._configuration, on_event=self._event, on_check=self._checked
         )
@@ -129,6 +131,7 @@ class Up:
                         mqtt_host=self._host, http_urls=self._http_urls(), with_agent=bool(self._agent),
                         taken=self._taken, join="" if self._door is None else self._door.line(),
                         console=console_line(self._console_port, self.options.directory, self._host),
+                        gateway=self._gateway,
                     )
                 )  # fmt: skip
                 try:
@@ -193,6 +196,9 @@ class Up:
             "log": int(addresses.bootstrap_servers.rpartition(":")[2]),
             **({"console": self._console_port} if self._console_port else {}),
         }
+        self._gateway = start_gateway(stack, addresses, kept)
+        if self._gateway:
+            self._ports["gateway"] = int(self._gateway.rpartition(":")[2])
         stack.lock.keep_ports(self._ports)
         names = worker_names(options.jobs)
         for name, file in zip(names, options.jobs, strict=True):

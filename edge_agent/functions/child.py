@@ -24,6 +24,8 @@ from typing import Protocol
 
 from edgewater.clock import Clock, SystemClock
 from edgewater.errors import EdgewaterError, RejectError
+from edgewater.protocol import calls
+from edgewater.protocol.row_values import rows_of_body
 
 from .function_calls import Work
 from .loader import Program, load_builtin, load_file
@@ -96,7 +98,7 @@ class Runner:
         )
         self._channel = channel
         self._clock = clock
-        self._in_hand: deque[Deliver | Rows] = deque()
+        self._in_hand: deque[Deliver | Rows | calls.Call] = deque()
         self._made: deque[Batch] = deque()
         """Batches that wait until earlier ones are answered for."""
         self._unanswered: deque[str] = deque()
@@ -119,7 +121,11 @@ class Runner:
                 self.call()
                 work.called()
             if self._in_hand and not self._stopping:
-                self.take(self._in_hand.popleft())
+                thing = self._in_hand.popleft()
+                if isinstance(thing, calls.Call):
+                    self._answer(thing)
+                else:
+                    self.take(thing)
             if now_s >= work.flush_at_s:
                 self.flush()
             if now_s >= report_at_s:
@@ -139,6 +145,30 @@ class Runner:
         """One call with a message or rows, likewise."""
         self._attempt(lambda: self._work.take(thing))
         self._channel.send(Taken())
+
+    def _answer(self, call: calls.Call) -> None:
+        """One call from a gateway: its rows are the answer, and batches of their own that carry its trace."""
+        self.flush()
+        if late := calls.too_late(call):
+            self._channel.send(late)
+            return
+        work, left_out = self._work, self._work.notes.left_out
+        topic = call.path[1:].encode("latin-1", "replace").decode(errors="replace") or work.declaration.topic
+        try:
+            made = (
+                work.take(Deliver(topic, call.body, self._clock.time_us())) if work.declaration.topic else work.call()
+            )
+            batches = [Batch(one.stream, one.rows, one.body, bytes.fromhex(call.id)) for one in (*made, *work.flush())]
+        except BaseException as error:  # noqa: BLE001 - as in `_attempt`
+            self._tell(error)
+            why = f"{self.name} raised {type(error).__name__}; the device's log has the rest"
+            self._channel.send(calls.failure(call.id, "done", 500, why))
+            return
+        self._failing = False
+        self._send_all(iter(batches))
+        self._tell_notes(left_out)
+        rows = [row for batch in batches for row in rows_of_body(batch.body, batch.rows)]
+        self._channel.send(calls.within_bounds(calls.json_reply(call.id, rows)))
 
     def flush(self) -> None:
         """Send what is gathered as one batch."""
@@ -175,7 +205,7 @@ class Runner:
             self._unanswered.popleft()
             if message.refused:
                 self._tell(RejectError(message.refused))
-        elif isinstance(message, (Deliver, Rows)):
+        elif isinstance(message, (Deliver, Rows, calls.Call)):
             self._in_hand.append(message)
         elif isinstance(message, Stop):
             self._stopping = True

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+import queue
 import socket
 import threading
 import time
 
+from edgewater.protocol.calls import Call, failure, too_late
+
 from .process_frames import TEXT_CHARACTERS_MAX, Channel, Failed, Listen, Report, Stop
-from .wsgi import Service, check_app, require_waitress
+from .wsgi import THREADS, Service, check_app, require_waitress
+from .wsgi_call import called
 
 __all__ = ["HttpRunner"]
 
@@ -25,11 +29,12 @@ class HttpRunner:
         self._path = path
         self._channel = channel
         self._service: Service | None = None
+        self._calls: queue.Queue[Call] = queue.Queue()
         self._lock = threading.Lock()
         self._told: Failed | None = None
 
     def _tell(self, text: str, place: str) -> None:
-        # From waitress' threads; the main thread alone speaks to the agent.
+        # From waitress' threads; the last one of each second is told.
         with self._lock:
             self._told = Failed(False, text[:TEXT_CHARACTERS_MAX], place)
 
@@ -40,6 +45,8 @@ class HttpRunner:
             message = self._channel.receive(report_at_s - time.monotonic())
             if isinstance(message, Listen):
                 self._listen(message)
+            elif isinstance(message, Call):
+                self._calls.put(message)
             elif isinstance(message, Stop):
                 break
             if time.monotonic() >= report_at_s:
@@ -47,7 +54,24 @@ class HttpRunner:
                 self._report()
         if self._service is not None:
             self._service.stop()
+        self._calls.join()
         self._report()
+
+    def _answer_all(self) -> None:
+        while True:
+            try:
+                self._answer(self._calls.get())
+            finally:
+                self._calls.task_done()
+
+    def _answer(self, call: Call) -> None:
+        assert self._service is not None, "Listen comes first"
+        try:
+            reply = too_late(call) or called(self._service.app, call)
+        except Exception as error:  # noqa: BLE001 - an app may raise anything in the middle of its answer
+            self._tell(f"{type(error).__name__}: {error}", self._path)
+            reply = failure(call.id, "done", 502, "the app broke off its answer; the device's log has the rest")
+        self._channel.send(reply)
 
     def _listen(self, message: Listen) -> None:
         listening = socket.socket(fileno=self._channel.descriptors.pop(0))
@@ -61,6 +85,9 @@ class HttpRunner:
             tell=self._tell,
         )
         self._service.start()
+        # No pool of the standard library: the process would wait at its end for those that hang.
+        for _ in range(THREADS):
+            threading.Thread(target=self._answer_all, name="call", daemon=True).start()
 
     def _report(self) -> None:
         if self._service is None:

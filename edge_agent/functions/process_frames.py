@@ -3,9 +3,9 @@
 A frame is 4 bytes of length (little-endian) and a msgpack array whose first element is the message's tag:
 
     agent -> function   Load (what to run), Answer (to one Batch, in order), Deliver (an MQTT message), Rows (a batch of
-                        another function), Listen (with the socket of a WSGI app), Stop
+                        another function), Listen (with the socket of a WSGI app), Call (from a gateway), Stop
     function -> agent   Loaded, Batch, Taken (one Deliver or Rows is done with), Failed (one call, or loading), Noted
-                        (for the log), Report (counters, about once a second)
+                        (for the log), Report (counters, about once a second), Reply (to a Call)
 
 **Delivery**: a batch is the spool's when its Answer says so; a message is done with when it is Taken, whatever the
 function made of it. **Bounds**: FUNCTION_FRAME_BYTES_MAX, checked on the
@@ -17,12 +17,14 @@ from __future__ import annotations
 import select
 import socket
 import struct
+import threading
 from typing import TypeAlias
 
 import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
+from edgewater.protocol.calls import Call, Reply
 from edgewater.unreadable import UNREADABLE
 
 from .api import Declaration
@@ -109,11 +111,12 @@ class Loaded(msgspec.Struct, array_like=True, tag="loaded", frozen=True):
 
 
 class Batch(msgspec.Struct, array_like=True, tag="batch", frozen=True):
-    """The encoded body of one batch."""
+    """The encoded body of one batch, and the trace of the Call that it came of."""
 
     stream: str
     rows: int
     body: bytes
+    trace: bytes = b""
 
 
 class Taken(msgspec.Struct, array_like=True, tag="taken", frozen=True):
@@ -151,10 +154,10 @@ class Report(msgspec.Struct, array_like=True, tag="report", frozen=True):
     trouble: str = ""
 
 
-FromAgent: TypeAlias = Load | Answer | Deliver | Rows | Listen | Stop
-FromFunction: TypeAlias = Loaded | Batch | Taken | Failed | Noted | Report
-_from_agent = msgspec.msgpack.Decoder(Load | Answer | Deliver | Rows | Listen | Stop)
-_from_function = msgspec.msgpack.Decoder(Loaded | Batch | Taken | Failed | Noted | Report)
+FromAgent: TypeAlias = Load | Answer | Deliver | Rows | Listen | Call | Stop
+FromFunction: TypeAlias = Loaded | Batch | Taken | Failed | Noted | Report | Reply
+_from_agent = msgspec.msgpack.Decoder(Load | Answer | Deliver | Rows | Listen | Call | Stop)
+_from_function = msgspec.msgpack.Decoder(Loaded | Batch | Taken | Failed | Noted | Report | Reply)
 _encoder = msgspec.msgpack.Encoder()
 
 
@@ -205,6 +208,7 @@ class Channel:
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
+        self._sending = threading.Lock()
         self._reader = FrameReader()
         self._received: list[FromAgent] = []
         self.descriptors: list[int] = []
@@ -212,7 +216,8 @@ class Channel:
 
     def send(self, message: FromFunction) -> None:
         """Send one message; waits while the agent does not read. OSError when the agent is gone."""
-        self._connection.sendall(encode(message))
+        with self._sending:
+            self._connection.sendall(encode(message))
 
     def receive(self, timeout_s: float) -> FromAgent | None:
         """The next message, or None after `timeout_s` seconds. EOFError when the agent is gone."""

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 
 from edgewater.clock import Clock
 from edgewater.errors import DecodeError, RejectError
+from edgewater.protocol.calls import Reply
 
 from .api import Declaration
 from .chains import cycle_text
@@ -96,6 +97,8 @@ class Supervisor:
         """Source -> why it could not be loaded; while none of all sources was ever loaded."""
         self._loaded_once = False
         self._stopping = False
+        self._renewed: set[Source] = set()
+        self.replied: Callable[[Reply], None] = lambda _reply: None
         self.functions = [self._function(source, "") for source in sources]
 
     def _function(self, source: Source, name: str) -> FunctionProcess:
@@ -164,9 +167,24 @@ class Supervisor:
         while self._subscriptions:
             self._subscription(*self._subscriptions.popleft())
         for function in self.functions:
-            self._give(function)
+            self.give(function)
+        for source in self._renewed.difference(one.source for one in self.functions if one.process is not None):
+            self._renewed.remove(source)
+            for function in self.functions:
+                if function.source == source and function.mailbox is not None:
+                    self._mailboxes.open(function.name)  # for nothing, from now on
+            self._want(self._mailboxes.filters)
+            self.functions = [*(one for one in self.functions if one.source != source), self._function(source, "")]
+            self.wake()
 
-    def _give(self, function: FunctionProcess) -> None:
+    def renew(self, source: Source) -> None:
+        """End the functions of one source in order, then load it as it is now; the others go on."""
+        self._renewed.add(source)
+        for function in self.functions:
+            if function.source == source:
+                function.stop(self._clock.monotonic_s(), STOP_PATIENCE_S)
+
+    def give(self, function: FunctionProcess) -> None:
         """Give a function what waits for it, and listen for room in its socket where it did not fit."""
         if function.mailbox is not None:
             while function.takes_more and (thing := self._mailboxes.take(function.mailbox)) is not None:
@@ -210,6 +228,8 @@ class Supervisor:
             self._submit(
                 Token(function, function.run_number, message.rows, kept), function.name, function.version, message
             )
+        elif isinstance(message, Reply):
+            self.replied(message)
         elif isinstance(message, Report):
             self._reported(function, message)
         elif isinstance(message, Failed):

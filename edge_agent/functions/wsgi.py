@@ -26,7 +26,7 @@ from edgewater.errors import RejectError, quoted
 from .http_errors import App, Counts, JsonErrors, Tell, json_answer
 from .http_ports import BACKLOG_MAX
 
-__all__ = ["Service", "check_app", "own_files", "require_waitress"]
+__all__ = ["THREADS", "Service", "check_app", "own_files", "require_waitress"]
 
 THREADS = 4
 HEAD_BYTES_MAX = 32 * 1024
@@ -81,8 +81,8 @@ class Service:
     ) -> None:
         """RejectError when waitress is missing."""
         self.counts = Counts()
-        guarded = JsonErrors(app, own=own_files(path), counts=self.counts, tell=tell)
-        self._server = _server(guarded, listening, self.counts, body_bytes_max, connections_max)
+        self.app = JsonErrors(app, own=own_files(path), counts=self.counts, tell=tell)
+        self._server = _server(self.app, listening, self.counts, body_bytes_max, connections_max)
         self._thread = threading.Thread(target=self._run, name="http", daemon=True)
         self._ended = False
         self._stopping = False

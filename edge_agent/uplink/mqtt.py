@@ -155,6 +155,10 @@ class _Client(paho.Client):
         packet["to_process"] -= passed
         raise BlockingIOError
 
+    def awaits(self, message_id: int) -> bool:
+        """Within on_publish: whether that was a message of QoS 1."""
+        return message_id in self._out_messages
+
     def keep_to(self, receive_maximum: int) -> None:
         """Have no more messages in flight than the broker takes; before the first is sent."""
         self._max_inflight_messages = min(_IN_FLIGHT_MAX, receive_maximum)
@@ -279,6 +283,10 @@ class Connection:
         self._queued_bytes += len(payload)
         return True
 
+    def tell(self, topic: str, payload: bytes) -> None:
+        """Send with QoS 0, or not at all; from any thread."""
+        self._client.publish(topic, payload)
+
     def listen(self, filters: tuple[str, ...]) -> None:
         """Have messages for these topic filters come; SubscriptionAnswered will be delivered for what is asked of the
         broker. After the end nothing happens."""
@@ -363,6 +371,8 @@ class Connection:
 
     def _on_publish(self, _client: paho.Client, _userdata: Any, mid: int, reason: Any, _properties: Any) -> None:
         # paho holds the lock that `publish` needs: nothing here may wait. The thread that publishes does the sums.
+        if not self._client.awaits(mid):
+            return
         self._acknowledged.append(mid)
         if self._version == "5" and reason.is_failure:
             self.refused = f"the broker refuses messages: {reason}; {advice(reason.value)}"

@@ -28,6 +28,8 @@ COMMANDS = {
     "enroll": ("deploy.cli.ca:add_enroll_command", "a one-time token for a new device"),
     "ca": ("deploy.cli.ca:add_ca_commands", "the authority that gives devices and services certificates"),
     "mapping": ("stream_jobs.cli.mapping:add_commands", "take in MQTT messages of third-party devices"),
+    "gateway": ("deploy.cli.gateway:add_gateway_command", "call functions on devices by HTTP"),
+    "trace": ("deploy.cli.gateway:add_trace_command", "the way of a call, to its rows"),
     "jobs": ("stream_jobs.cli.jobs:add_jobs_commands", "write, check and run jobs: tables made from rows"),
     "lake": ("lake.cli.lake:add_commands", "the tables: columns, sizes, maintenance"),
     "dead-letters": ("stream_jobs.cli.dead_letters:add_commands", "what could not be written, and why"),
@@ -49,7 +51,7 @@ FIRST = ("up", "import", "query", "status", "devices", "doctor", "functions", "j
 GROUPS = {
     "start here": ("up", "import", "query", "status", "devices", "alarms", "console", "logs", "doctor", "demo"),
     "copies": ("backup", "restore"),
-    "devices": ("functions", "agent", "enroll", "ca", "mapping"),
+    "devices": ("functions", "agent", "enroll", "ca", "mapping", "gateway", "trace"),
     "tables": ("jobs", "lake", "dead-letters"),
     "this command": ("settings", "completion"),
     "parts, for clusters": ("mqtt", "log", "bridge", "worker", "shards", "kafka", "cluster"),

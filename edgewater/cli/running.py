@@ -54,7 +54,8 @@ def top_parser() -> Parser:
     return parser
 
 
-def _version() -> str:
+def version_text() -> str:
+    """Of the installed package."""
     from importlib import metadata
 
     try:
@@ -101,7 +102,7 @@ def run(words: list[str]) -> int:
     leading = next((index for index, word in enumerate(words) if not word.startswith("-")), len(words))
     before = top_parser().parse_args(words[:leading])
     if before.version:
-        print(f"edgewater {_version()}")
+        print(f"edgewater {version_text()}")
         return 0
     name, rest = (words[leading], words[leading + 1 :]) if leading < len(words) else ("", [])
     if not name:

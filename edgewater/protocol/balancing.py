@@ -1,6 +1,6 @@
-"""Choosing one of several endpoints: random, round-robin, weighted.
+"""Choosing one of several endpoints: random, round-robin, weighted, the less busy of two, by the hash of a key.
 
-The agent chooses its MQTT broker with these. A strategy sees only weights and its own past choices; who is
+The agent chooses its MQTT broker with the first three, the gateway a device with any. Who is
 down is the caller's knowledge, given as `excluded`. Weighted is nginx's smooth weighted round-robin: of
 weights 5, 1, 1 it makes a a b a c a a, never five of one in a row when others wait.
 
@@ -8,13 +8,15 @@ A thousand agents are a thousand choosers that each pick once: so where a choose
 endpoint fails, is drawn at random, by the weights where there are any. Otherwise all would begin at the heaviest, and
 all that lose one endpoint would go to the same next.
 
-**Bounds**: 1 to 64 endpoints.
+**Bounds**: an agent has 1 to 64 endpoints.
 """
 
 from __future__ import annotations
 
+import hashlib
+import math
 import random
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Protocol
@@ -22,6 +24,7 @@ from typing import Protocol
 from edgewater.errors import RejectError, SettingsError, quoted, redacted
 
 __all__ = [
+    "CALL_STRATEGIES",
     "STRATEGIES",
     "Balancer",
     "Endpoint",
@@ -29,10 +32,12 @@ __all__ = [
     "RoundRobin",
     "Weighted",
     "balancer",
+    "chooser",
     "parse_endpoints",
 ]
 
 STRATEGIES = ("random", "round-robin", "weighted")
+CALL_STRATEGIES = ("least-busy", *STRATEGIES, "hash")
 _ENDPOINTS_MAX = 64
 
 
@@ -47,7 +52,7 @@ class Endpoint:
 class Balancer(Protocol):
     """One strategy over fixed endpoints."""
 
-    def pick(self, excluded: AbstractSet[str] = frozenset()) -> Endpoint:
+    def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
         """An endpoint whose url is not in `excluded`; when all are excluded, one of all."""
         ...
 
@@ -63,7 +68,7 @@ class RandomChoice:
         self._endpoints = tuple(endpoints)
         self._generator = generator
 
-    def pick(self, excluded: AbstractSet[str] = frozenset()) -> Endpoint:
+    def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
         return self._generator.choice(_candidates(self._endpoints, excluded))
 
 
@@ -74,7 +79,7 @@ class RoundRobin:
         self._endpoints = generator.sample(endpoints, len(endpoints))
         self._next = 0
 
-    def pick(self, excluded: AbstractSet[str] = frozenset()) -> Endpoint:
+    def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
         allowed = _candidates(self._endpoints, excluded)
         while True:
             chosen = self._endpoints[self._next % len(self._endpoints)]
@@ -92,7 +97,7 @@ class Weighted:
         self._weights: dict[Endpoint, float] = {}
         self._credit: dict[Endpoint, float] = {}
 
-    def pick(self, excluded: AbstractSet[str] = frozenset()) -> Endpoint:
+    def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
         allowed = [each for each in self._endpoints if each.url not in excluded]
         allowed = [each for each in allowed if each.weight > 0] or allowed or list(self._endpoints)
         weights = {each: each.weight for each in allowed}
@@ -109,18 +114,54 @@ class Weighted:
         return chosen
 
 
+class LeastBusy:
+    """Of two drawn at random, the one with less under way; several choosers so do not all run to the same."""
+
+    def __init__(self, endpoints: Sequence[Endpoint], generator: random.Random, busy: Mapping[str, int]) -> None:
+        self._endpoints = tuple(endpoints)
+        self._generator = generator
+        self._busy = busy
+
+    def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
+        allowed = _candidates(self._endpoints, excluded)
+        return min(self._generator.sample(allowed, min(2, len(allowed))), key=lambda one: self._busy.get(one.url, 0))
+
+
+class ConsistentHash:
+    """Weighted rendezvous hashing: all choosers agree, and only the keys of who joins or leaves move."""
+
+    def __init__(self, endpoints: Sequence[Endpoint]) -> None:
+        self._endpoints = tuple(endpoints)
+
+    def pick(self, excluded: AbstractSet[str] = frozenset(), key: str = "", /) -> Endpoint:
+        def score(endpoint: Endpoint) -> tuple[float, int]:
+            drawn = int.from_bytes(hashlib.blake2b(f"{endpoint.url}/{key}".encode(), digest_size=6).digest())
+            return -endpoint.weight / math.log((drawn + 0.5) / 2**48), drawn
+
+        return max(_candidates(self._endpoints, excluded), key=score)
+
+
+def chooser(
+    strategy: str, endpoints: Sequence[Endpoint], generator: random.Random, busy: Mapping[str, int]
+) -> Balancer:
+    """One of CALL_STRATEGIES; `busy` is what each endpoint has under way, as its owner keeps it."""
+    if strategy == "least-busy":
+        return LeastBusy(endpoints, generator, busy)
+    if strategy == "hash":
+        return ConsistentHash(endpoints)
+    if strategy == "random":
+        return RandomChoice(endpoints, generator)
+    return RoundRobin(endpoints, generator) if strategy == "round-robin" else Weighted(endpoints, generator)
+
+
 def balancer(strategy: str, endpoints: Sequence[Endpoint], generator: random.Random) -> Balancer:
     """The strategy named `strategy`, one of STRATEGIES, over `endpoints`."""
     if not 1 <= len(endpoints) <= _ENDPOINTS_MAX:
         raise SettingsError(f"{len(endpoints)} endpoints given; give 1 to {_ENDPOINTS_MAX}")
     if len({endpoint.url for endpoint in endpoints}) != len(endpoints):
         raise SettingsError("an endpoint is given twice; use weights to give one a larger share")
-    if strategy == "random":
-        return RandomChoice(endpoints, generator)
-    if strategy == "round-robin":
-        return RoundRobin(endpoints, generator)
-    if strategy == "weighted":
-        return Weighted(endpoints, generator)
+    if strategy in STRATEGIES:
+        return chooser(strategy, endpoints, generator, {})
     raise SettingsError(f"balancing strategy {quoted(strategy)} is unknown; use one of {', '.join(STRATEGIES)}")
 
 

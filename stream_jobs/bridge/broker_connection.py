@@ -307,6 +307,11 @@ class MqttConnection:
             self._stuck_since_s = time.monotonic()
         return sent
 
+    def tell(self, topic: str, payload: bytes) -> None:
+        """Send with QoS 0, or not at all: nothing is kept for a later connection."""
+        if self.connected:
+            self._client.publish(topic, payload)
+
     def close(self) -> None:
         """Disconnect for good."""
         self._drop("closed")

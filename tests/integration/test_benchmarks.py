@@ -9,6 +9,7 @@ import pytest
 
 from tests.kit.forked import run
 from tests.kit.processes import ROOT
+from tests.kit.required import requires
 
 
 @pytest.mark.long
@@ -22,6 +23,7 @@ from tests.kit.processes import ROOT
         ("devices.py", [], "each row of each device once, with its value"),
         ("small_devices.py", [], "each is there once"),
         ("job_memory.py", [], "each key has remembered its rows"),
+        pytest.param("gateway.py", [], "each answer is the function's", marks=pytest.mark.real),
         ("quiet.py", [], "all rows landed"),
         ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
         ("lake_speed.py", [], "each row that was landed is there once"),
@@ -37,6 +39,8 @@ def test_a_benchmark_runs_and_finds_everything_right(
     script: str, options: list[str], said: str, tmp_path: Path
 ) -> None:
     """`--quick`: a second's worth; exit status 0, its last word is that what it measured is right."""
+    if script == "gateway.py":
+        requires("mosquitto")
     done = run([sys.executable, ROOT / "benchmarks" / script, "--quick", *options], cwd=tmp_path, timeout=240)
     text = done.stdout + done.stderr
     assert done.returncode == 0, text

@@ -111,7 +111,7 @@ class _Page:
         self._name = name
         self._programs = programs
         self._directory = directory
-        self._ports = {"1883": free_port(), "8080": free_port(), "8443": free_port()}
+        self._ports = {"1883": free_port(), "8080": free_port(), "8090": free_port(), "8443": free_port()}
         self._background: list[subprocess.Popen[bytes]] = []
 
     def _environment(self) -> Mapping[str, str]:
@@ -128,6 +128,7 @@ class _Page:
             # Kafka is fetched once for all tests, not for each page's home.
             "EDGEWATER_CACHE_DIR": str(cache_dir()),
             "EDGEWATER_AGENT__HTTP_PORT": str(self._ports["8080"]),
+            "EDGEWATER_GATEWAY__PORT": str(self._ports["8090"]),
             "EDGEWATER_CA__PORT": str(self._ports["8443"]),
         }
 

@@ -152,7 +152,7 @@ def test_since_is_a_moment_or_how_long_ago() -> None:
     assert parsed_since("1.5d", now) == now - timedelta(days=1.5)
     assert parsed_since("2026-01-01T00:00Z", now) == datetime(2026, 1, 1, tzinfo=UTC)
     assert now - timedelta(days=2) < parsed_since("yesterday", now) <= now - timedelta(days=1)
-    for wrong in ("once", "2026-01-01", "", "5 weeks"):
+    for wrong in ("once", "2026-13-01", "", "5 weeks"):
         with pytest.raises(RejectError, match=r"--since .*; or how long ago, as 30min, 2h or 7d"):
             parsed_since(wrong, now)
     with pytest.raises(RejectError, match="before the calendar begins"):

@@ -1,0 +1,1 @@
+"""The gateway: HTTP in, MQTT to a device that serves the function, HTTP out."""

@@ -1,0 +1,37 @@
+"""The gateway as a part of `edgewater up`. Rows need none of it, so one that cannot run leaves the others alone."""
+
+from __future__ import annotations
+
+import importlib.util
+from collections.abc import Mapping
+
+from deploy.stack.directory import any_free_ports, port_taken
+from deploy.stack.service_supervisor import Service, edgewater_command
+from deploy.stack.stack import Addresses, Stack, client_host
+from edgewater.listening import host_port
+from edgewater.settings import load
+
+from .gateway_settings import PORT, GatewaySettings
+from .rules import read_rules
+
+__all__ = ["start_gateway"]
+
+
+def start_gateway(stack: Stack, addresses: Addresses, kept: Mapping[str, int]) -> str:
+    """Start it, at the port of the last start where that is free; its URL, nothing where it is not installed."""
+    if importlib.util.find_spec("uvicorn") is None:
+        return ""
+    configuration = stack.configuration
+    settings = load(GatewaySettings, "gateway", file=configuration.file)
+    read_rules(configuration.file)  # a mistake is told here, with its line
+    port = settings.port
+    if not configuration.says("gateway", "port"):
+        port = next((port for port in (kept.get("gateway", PORT), PORT) if not port_taken(settings.host, port)), 0)
+    port = port or any_free_ports(settings.host, 1)
+    preferred = {"mqtt": ",".join([addresses.mqtt_url, *configuration.further_brokers]), "lake": addresses.lake}
+    command = edgewater_command(
+        "gateway", "--port", str(port), "--name", "gateway", "--run-dir", stack.supervisor.run_dir,
+        *configuration.options("gateway", preferred),
+    )  # fmt: skip
+    stack.supervisor.start(Service("gateway", command, group="workers", needed=False))
+    return f"{'https' if settings.identity else 'http'}://{host_port(client_host(settings.host), port)}"

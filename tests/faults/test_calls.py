@@ -1,0 +1,131 @@
+"""Calls to simulated devices behind Mosquitto, which are killed, stopped, slowed and cut off."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+
+import pytest
+
+from tests.kit.called_fleet import Caller, fleet, gateway, port_of
+from tests.kit.mosquitto import Mosquitto
+from tests.kit.required import requires
+from tests.kit.wait import until
+
+pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(200)]
+
+TIMEOUT_S, LATE_S = 2, 0.5
+RULES = f"""calls = [
+  {{function = "safe", safe = true, timeout_s = {TIMEOUT_S}, strategy = "round-robin"}},
+  {{function = "keyed", strategy = "hash", key = "k", timeout_s = {TIMEOUT_S}}},
+  {{function = "few", devices = "d1"}},
+  {{function = "*", timeout_s = {TIMEOUT_S}}},
+]"""
+
+
+@pytest.fixture
+def mesh(tmp_path):
+    """The broker, the gateway, and its port."""
+    requires("mosquitto")
+    with Mosquitto(tmp_path / "mqtt") as broker, gateway(tmp_path, broker.url, RULES) as started:
+        yield broker, started, port_of(started)
+        assert "Traceback" not in started.tail()
+
+
+def test_fifty_devices_of_which_some_are_always_in_trouble(mesh, seed) -> None:
+    """Seven at any time, each for 14 s. `alone` calls a device of its own choice, as one would without the mesh."""
+    broker, _, port = mesh
+    generator, answers = random.Random(seed), {"safe": {}, "once": {}, "alone": {}}
+
+    async def call(kind, number):
+        path = f"/d/d{generator.randrange(50)}/f/alone" if kind == "alone" else f"/f/{kind}"
+        async with Caller(port) as caller:
+            answers[kind][f"{kind}{number}"] = await caller.get(f"{path}?{kind}{number}")
+
+    async def story():
+        async with fleet(50, broker.port, [*answers]) as devices, asyncio.TaskGroup() as group:
+            troubled = []
+            for number in range(3000):
+                if number % 200 == 0 or len(troubled) < 7:
+                    troubled.append(generator.choice([one for one in devices if one.state == "up"]))
+                    troubled[-1].become(("killed", "stopped", "slow", "cut")[len(troubled) % 4])
+                    if len(troubled) > 7:
+                        troubled[-8].become("up")
+                for kind in answers if number % 4 == 0 else ("safe", "once"):
+                    group.create_task(call(kind, number))
+                await asyncio.sleep(0.01)  # the rate of calls
+        return devices
+
+    devices = asyncio.run(story())
+    results, clear = {}, {}
+    for kind, found in answers.items():
+        ends = Counter(answer.headers["edgewater-outcome"] for answer in found.values())
+        results[kind], clear[kind] = ends["done"] / len(found), 1 - ends["unknown"] / len(found)
+        print(f"figure: calls, {kind}: {results[kind]:.2%} results of {len(found)}, {dict(ends)}")
+        for query, answer in found.items():
+            runs = [at_s for device in devices for at_s in device.ran[query]]
+            assert max([answer.took_s, *(at_s - answer.began_s for at_s in runs)]) < TIMEOUT_S + LATE_S
+            assert kind == "safe" or len(runs) <= 1
+            if answer.headers["edgewater-outcome"] in ("refused", "too-late"):
+                assert not runs
+                assert "retry-after" in answer.headers
+    assert min(results["safe"], results["once"]) >= 0.99
+    assert results["alone"] < 0.96
+    assert clear["safe"] >= 0.999
+    assert clear["once"] >= 0.995
+
+
+def test_what_is_tried_again_and_what_is_not(mesh) -> None:
+    """A failure of what is safe, while the budget lasts; a device that is gone, always; nothing else."""
+    broker, _, port = mesh
+
+    async def story():
+        async with fleet(3, broker.port, ["safe", "once", "keyed", "few"]) as devices, Caller(port) as caller:
+
+            async def bodies(path):
+                return [(await caller.get(path.format(number))).body for number in range(30)]
+
+            def runs(query):
+                return sum(len(device.ran[query]) for device in devices)
+
+            assert set(await bodies("/f/few")) == {b'"d1"\n'}
+            await bodies("/f/keyed?k={}")
+            assert len(set(await bodies("/f/keyed?k={}"))) == 3
+            assert (await caller.get("/f/keyed")).status == 400
+            devices[0].become("failing")
+            await bodies("/f/safe?first")
+            assert b'"d0"\n' not in await bodies("/f/safe?a")
+            assert 0 < len(devices[0].ran["first"] + devices[0].ran["a"]) <= 6, "then it is left alone"
+            for device in devices:
+                device.become("failing")
+            await bodies("/f/once?b")
+            await bodies("/f/safe?c")
+            assert runs("b") == 30 < runs("c") <= 30 + 16
+            for device in devices:
+                device.become("slow")
+            lost = asyncio.create_task(caller.get("/f/once?d"))
+            await asyncio.to_thread(until, lambda: runs("d"), 10, "the call", poll_s=0.005)
+            next(device for device in devices if device.ran["d"]).become("mute")
+            assert ((await lost).headers["edgewater-outcome"], runs("d")) == ("unknown", 1)
+            for device in devices:
+                device.become("killed" if device.state == "mute" else "up")
+            assert len(set(await bodies("/f/keyed?k={}"))) == 2
+
+    asyncio.run(story())
+
+
+def test_a_broker_that_goes_and_comes(mesh) -> None:
+    """A clear no meanwhile."""
+    broker, started, port = mesh
+
+    async def answer(devices):
+        async with fleet(devices, broker.port, ["once"]), Caller(port) as caller:
+            return (await caller.get("/f/once")).body
+
+    broker.kill()
+    until(lambda: not started.ready()["ready"], 10, "the gateway to notice")
+    assert b"reaches no MQTT broker" in asyncio.run(answer(0))
+    broker.start()
+    port_of(started)
+    assert asyncio.run(answer(1)) == b'"d0"\n'

@@ -1,0 +1,218 @@
+"""Calls by HTTP to real agents: through `edgewater up`, and with certificates at each hop."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from deploy.broker.mqtt_access import Access, rules
+from edgewater.certificates.identity import client_context
+from edgewater.protocol.calls import BODY_BYTES_MAX
+from edgewater.status import read_status
+from tests.kit.browser import Browser
+from tests.kit.called_fleet import gateway, port_of
+from tests.kit.certificates import Authority
+from tests.kit.forked import run
+from tests.kit.mosquitto import Mosquitto
+from tests.kit.processes import ROOT, Product, edgewater
+from tests.kit.required import requires
+from tests.kit.running_stack import Running
+from tests.kit.wait import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(120)]
+
+ECHO = """
+from flask import Flask, request
+app = Flask(__name__)
+
+@app.post("/<path:rest>")
+def echo(rest):
+    seen = ascii([rest, request.script_root, request.headers["Edgewater-Caller"], dict(request.cookies)])
+    return request.get_data() * int(request.args["times"]), 418, {"X-Seen": seen, "Edgewater-Outcome": "refused"}
+"""
+VALVE = """
+import os, pathlib, time
+from edgewater import on_topic
+
+@on_topic("valve/set")
+def valve(message):
+    mark = pathlib.Path(__file__).with_name(message.payload.decode())
+    mark.touch()
+    while mark.name == "hold" and mark.exists():
+        time.sleep(0.01)
+    if mark.name == "die":
+        os._exit(1)
+    if mark.name == "raise":
+        raise ValueError("no way to https://anna:hunter2@plc/?token=hunter3")
+    return {"open": 40.5}
+"""
+
+
+def ask(port, path, body=None, headers=None, identity=None):
+    """Status, headers and body."""
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+    if identity:
+        connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=30, context=client_context(identity))
+    with contextlib.closing(connection):
+        connection.request("GET" if body is None else "POST", path, body, headers or {})
+        answer = connection.getresponse()
+        return answer.status, answer.headers, answer.read()
+
+
+@pytest.fixture(scope="module")
+def up(tmp_path_factory):
+    """With three files; `port` is the gateway's, `do` runs a command."""
+    folder = tmp_path_factory.mktemp("calls")
+    files = {"calculator.py": (ROOT / "examples/hello_flask.py").read_text(), "echo.py": ECHO, "valve.py": VALVE}
+    for name, text in {**files, "e.toml": "gateway.port = 0"}.items():
+        (folder / name).write_text(text)
+    options = "--mqtt-port", "0", "--http-port", "0", "--device", "boiler-7", "--config", folder / "e.toml"
+    stack = Running(folder / "data", *(folder / name for name in files), *options).start()
+    try:
+        stack.part = lambda name: read_status(stack.directory / "run", name) or {}
+        until(lambda: stack.part("gateway").get("ready"), 20, "the gateway")
+        stack.port = int(stack.part("gateway")["url"].rpartition(":")[2])
+        stack.do = lambda *words: run(edgewater(*words, "--dir", stack.directory), cwd=folder, timeout=60)
+        yield stack
+    finally:
+        stack.interrupt()
+
+
+def test_a_flask_file_answers_as_it_is(up) -> None:
+    """By each of the three ways, with its own status, headers and bytes."""
+    assert up.do("devices", "set", "boiler-7", "site=Süd 1", "--new").returncode == 0
+    assert up.do("devices", "set", "other", "site=north", "--new").returncode == 0
+    for way in ("", "/d/boiler-7", "/site/S%C3%BCd%201"):
+        assert ask(up.port, f"{way}/f/calculator/")[::2] == (200, b"Hello, World!")
+        added = ask(up.port, f"{way}/f/calculator/add", '{"a":1,"b":2}', {"Content-Type": "application/json"})
+        assert json.loads(added[2]) == {"result": 3}
+    assert ask(up.port, "/site/north/f/calculator/", headers={"Edgewater-Timeout": "1"})[0] == 503
+    assert ask(up.port, "/f/calculator/add")[0] == 405
+    body = bytes(range(256)) * (BODY_BYTES_MAX // 256)
+    sent = {"Edgewater-Caller": "x", "Edgewater_Caller": "x", "Cookie": "edgewater-8088=secret; a=b"}
+    status, headers, answer = ask(up.port, "/f/echo/k%C3%BChl?times=1", body, sent)
+    assert (status, answer == body, headers.get_all("Edgewater-Outcome")) == (418, True, ["done"])
+    assert headers["X-Seen"] == ascii(["kühl", "/f/echo", "@local", {"a": "b"}])
+    assert ask(up.port, "/f/echo/a?times=2", body)[0] == 502
+    assert ask(up.port, "/f/echo/a?times=1", body + b"x")[0] == 413
+
+
+@pytest.mark.parametrize(
+    ("path", "headers", "status", "words"),
+    [
+        ("/", {}, 404, "call /f/NAME/"),
+        ("/f/a%23", {}, 400, "is not allowed"),
+        ("/d/%2B/f/valve", {}, 400, "is not allowed"),
+        ("/f/nothing", {"Edgewater-Timeout": "0.3"}, 503, "no device that serves nothing"),
+        ("/d/away/f/valve", {"Edgewater-Timeout": "0.3"}, 503, "away does not answer"),
+        ("/d/boiler-7/f/nothing", {}, 503, "it serves calculator, echo"),
+        ("/site/moon/f/valve", {}, 404, "no device is of site"),
+        ("/f/valve", {"Edgewater-Timeout": "nan"}, 400, "timeout_s of 10"),
+        ("/f/valve", {"Sec-Fetch-Site": "cross-site"}, 403, "web pages"),
+        ("/f/valve", {"Host": "elsewhere.example"}, 403, "localhost only"),
+    ],
+)
+def test_a_clear_no(up, path, headers, status, words) -> None:
+    """With its cause, and when to come again where that can help."""
+    got, head, body = ask(up.port, path, headers=headers)
+    assert (got, head["Edgewater-Outcome"], "Retry-After" in head) == (status, "refused", status == 503)
+    assert words in json.loads(body)["error"]
+
+
+def test_too_late_is_not_run_and_a_death_is_unknown(up) -> None:
+    """Each is said."""
+    folder = up.directory.parent
+    with ThreadPoolExecutor() as pool:
+        held = pool.submit(ask, up.port, "/f/valve", "hold")
+        until((folder / "hold").exists, 10, "the first call")
+        late = ask(up.port, "/f/valve", "late", {"Edgewater-Timeout": "3"})
+        (folder / "hold").unlink()
+    assert (held.result()[0], late[0], late[1]["Edgewater-Outcome"]) == (200, 504, "too-late")
+    status, headers, _ = ask(up.port, "/f/valve", "die")
+    assert (status, headers["Edgewater-Outcome"], (folder / "late").exists()) == (502, "unknown", False)
+    until(lambda: ask(up.port, "/f/valve", "again")[0] == 200, 20, "the next process")
+
+
+def test_one_trace_from_the_request_to_the_row(up) -> None:
+    """The caller's own, where it has one."""
+    trace = "4bf92f3577b34da6a3ce929d0e0e4736"
+    _, headers, body = ask(up.port, "/f/valve", "x", {"traceparent": f"00-{trace}-00f067aa0ba902b7-01"})
+    assert (headers["Edgewater-Id"], json.loads(body)[0]["value"]) == (trace, 40.5)
+    until(lambda: "value=40.5" in up.do("trace", trace).stdout, 30, "the row")
+    assert [line.split()[0] for line in up.do("trace", trace).stdout.splitlines()] == ["call", "device", "log", "lake"]
+    assert up.do("trace", "1" * 32).returncode == 1
+
+
+def test_logs_and_support_have_no_secrets(up, tmp_path) -> None:
+    """And who follows sees each line once."""
+    with Product(tmp_path, "logs", edgewater("logs", "boiler-7", "-f", "--dir", up.directory)) as following:
+        until(lambda: "function valve" in following.tail(), 20, "the lines so far")
+        assert ask(up.port, "/f/valve", "raise")[0] == 500
+        until(lambda: "no way to" in following.tail(), 20, "the new line")
+        assert following.tail().count("function echo of") == 1
+    assert up.do("devices", "support", "boiler-7").returncode == 0
+    bundle = (up.directory.parent / "boiler-7-support.json").read_text()
+    assert json.loads(bundle)["status"]["device"] == "boiler-7"
+    assert "no way to" in bundle
+    assert "hunter" not in bundle + following.tail()
+
+
+def test_the_console_shows_calls_and_their_routes(up, tmp_path) -> None:
+    """What callers wrote stays text."""
+    requires("chromium")
+    ask(up.port, "/f/calculator/%3Cb%3Ebold")
+    with Browser(tmp_path) as browser:
+        for width in (1440, 390):
+            browser.open(f"http://127.0.0.1:{up.part('console')['port']}/calls.html", width=width, height=900)
+            browser.until("/<b>bold.*boiler-7/.test(document.querySelector('#list tbody tr')?.textContent)")
+            assert browser.value("document.documentElement.scrollWidth") <= width
+            assert browser.errors == []
+
+
+@pytest.mark.real
+def test_certificates_rules_and_an_upgrade(tmp_path) -> None:
+    """Only who has a rule may call, until it is revoked; one file is upgraded and taken back while the other stays."""
+    requires("mosquitto")
+    authority, one, other = Authority(), tmp_path / "one.py", tmp_path / "other.py"
+    own = {
+        name: authority.identity(tmp_path / name, f"service:{name}") for name in ("mqtt", "gateway", "shop", "guest")
+    }
+    code = "import os\nfrom edgewater import every\n@every(3600)\ndef {}():\n    return {}\n"
+    one.write_text(code.format("one", 1))
+    other.write_text(code.format("other", "os.getpid()"))
+    (tmp_path / "acl").write_text(Access(rules()).text())
+    with contextlib.ExitStack() as stack:
+        broker = stack.enter_context(
+            Mosquitto(tmp_path / "m", identity=str(own["mqtt"]), acl_file=str(tmp_path / "acl"))
+        )
+        allowed = '[[calls]]\nfunction = "*"\ncallers = "service:shop"\n'
+        port = port_of(stack.enter_context(gateway(tmp_path, broker.url, allowed, "--identity", own["gateway"])))
+        command = edgewater("agent", "run", one, other, "--mqtt", broker.url, "--dir", tmp_path / "spool")
+        command += ["--identity", authority.identity(tmp_path / "pump", "pump")]
+        agent = stack.enter_context(Product(tmp_path, "agent", command))
+
+        def value(name, who=own["shop"]):
+            try:
+                status, _, body = ask(port, f"/d/pump/f/{name}", identity=who)
+            except OSError:
+                return "no connection"
+            return json.loads(body)[0]["value"] if status == 200 else status
+
+        until(lambda: value("one") == 1 and value("other") != 503, 30, "the agent")
+        stays = value("other")
+        for version in (2, 1):
+            one.write_text(code.format("one", version))
+            agent.signal(signal.SIGUSR1)
+            until(lambda version=version: value("one") == version, 30, "that version")
+        assert value("other") == stays
+        assert value("one", own["guest"]) == value("@logs") == 403
+        assert value("one", Authority().identity(tmp_path / "x", "service:shop", trusts=authority)) == "no connection"
+        (tmp_path / "rules.toml").write_text(allowed.replace("shop", "*"))
+        until(lambda: value("one", own["guest"]) == 1, 10, "the saved rule")
+        authority.revoke(own["gateway"], own["guest"])
+        assert (value("one", own["guest"]), value("one")) == ("no connection", 1)

@@ -1,0 +1,135 @@
+"""Simulated devices that take calls: the agent's own desk on a connection each, a played function, played troubles."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import NamedTuple, Self
+
+from deploy.broker.client import MqttClient
+from edge_agent.calls.desk import Desk, Served
+from edgewater.protocol.calls import Call, json_reply
+
+from .processes import Product, edgewater
+from .wait import until
+
+__all__ = ["Answer", "Caller", "Device", "fleet", "gateway", "port_of"]
+
+
+def gateway(folder: Path, mqtt: str, rules: str, *options: str | Path) -> Product:
+    """One with these rules in `rules.toml`, not started."""
+    (folder / "rules.toml").write_text(rules)
+    command = edgewater("gateway", "--mqtt", mqtt, "--port", "0", "--config", folder / "rules.toml", *options)
+    return Product(folder / "run", "gateway", [*command, "--run-dir", folder / "run"])
+
+
+def port_of(started: Product) -> int:
+    """Of a gateway, once it has its broker."""
+    until(lambda: started.ready()["ready"], 20, "the gateway's broker")
+    return int(started.ready()["url"].rpartition(":")[2])
+
+
+class Device:
+    """`state`: up, slow, failing, stopped (hears all later), cut (neither way), mute (only hears), killed."""
+
+    def __init__(self, name: str, port: int, functions: list[str]) -> None:
+        self.name, self.state, self.slow_s = name, "up", 0.3
+        self.ran = defaultdict[str, list[float]](list)
+        """A call's query -> when it began."""
+        self._port, self._functions, self._loop = port, functions, asyncio.get_running_loop()
+        self.listens = asyncio.Event()
+        self._start()
+
+    def _start(self) -> None:
+        self._desk = desk = Desk(self.name, 1.0, self._publish)
+        self._client = client = MqttClient(self.name, None, 5)
+        client.on_socket_open = lambda _c, _u, sock: sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # type: ignore[attr-defined]
+        client.on_connect = lambda *_: client.subscribe([(one, 1) for one in desk.filters(self._functions)])  # type: ignore[assignment]
+        client.on_subscribe = lambda *_: self._loop.call_soon_threadsafe(self.listens.set)  # type: ignore[assignment]
+        client.on_message = lambda _c, _u, one: self._loop.call_soon_threadsafe(
+            self._take, one.topic, bytes(one.payload)
+        )  # type: ignore[assignment]
+        client.connect("127.0.0.1", self._port)
+        client.loop_start()
+
+    def become(self, state: str) -> None:
+        """From now on."""
+        before, self.state = self.state, state
+        if state == "killed":
+            self._client.disconnect()
+            self._client.loop_stop()
+        elif before == "killed":
+            self._start()
+        self._turn()
+
+    def _publish(self, topic: str, payload: bytes) -> None:
+        if self.state not in ("cut", "killed", "mute", "stopped"):
+            self._client.publish(topic, payload)
+
+    def _take(self, topic: str, payload: bytes) -> None:
+        if self.state not in ("cut", "killed"):
+            self._desk.take(topic, payload)
+            self._turn()
+
+    def _turn(self) -> None:
+        if self.state not in ("stopped", "killed"):
+            self._desk.turn(dict.fromkeys(self._functions, Served(1, 4, self._run)))
+
+    def _run(self, call: Call) -> None:
+        self.ran[call.query].append(time.monotonic())
+        self._loop.call_later(self.slow_s if self.state == "slow" else 0.002, self._done, call)
+
+    def _done(self, call: Call) -> None:
+        self._desk.replied(json_reply(call.id, self.name, 500 if self.state == "failing" else 200))
+        self._turn()
+
+
+@contextlib.asynccontextmanager
+async def fleet(count: int, port: int, functions: list[str]) -> AsyncIterator[list[Device]]:
+    """So many at the broker's `port`, all listening."""
+    devices = [Device(f"d{number}", port, functions) for number in range(count)]
+    try:
+        await asyncio.wait_for(asyncio.gather(*(device.listens.wait() for device in devices)), 20)
+        yield devices
+    finally:
+        for device in devices:
+            device.become("killed")
+
+
+class Answer(NamedTuple):
+    """Names of headers in small letters."""
+
+    status: int
+    headers: dict[str, str]
+    body: bytes
+    began_s: float
+    took_s: float
+
+
+class Caller:
+    """One kept connection to a port of this machine, as cheap as can be."""
+
+    def __init__(self, port: int) -> None:
+        self._port = port
+
+    async def __aenter__(self) -> Self:
+        self._reader, self._writer = await asyncio.open_connection("127.0.0.1", self._port)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._writer.close()
+        await self._writer.wait_closed()
+
+    async def get(self, path: str) -> Answer:
+        """One request."""
+        began_s = time.monotonic()
+        self._writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+        first, *lines = (await self._reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
+        headers = {name.lower(): value for name, _, value in (line.partition(": ") for line in lines)}
+        body = await self._reader.readexactly(int(headers["content-length"]))
+        return Answer(int(first.split()[1]), headers, body, began_s, time.monotonic() - began_s)
