@@ -86,6 +86,8 @@ class Gateway:
             reply = failure("", "refused", *refusal.args)
         except RejectError as error:
             reply = failure("", "refused", 400, str(error))
+        except asyncio.CancelledError:
+            reply = failure("", "unknown", 502, "the gateway ends; the call may have run")
         finally:
             self._under_way -= 1
         if _ROUTE.match(scope["path"]):

@@ -14,10 +14,10 @@ length before anything of that size is buffered; a peer that breaks the rules is
 
 from __future__ import annotations
 
+import _thread
 import select
 import socket
 import struct
-import threading
 from typing import TypeAlias
 
 import msgspec
@@ -208,7 +208,7 @@ class Channel:
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
-        self._sending = threading.Lock()
+        self._sending = _thread.allocate_lock()  # `threading` would make each forked process larger
         self._reader = FrameReader()
         self._received: list[FromAgent] = []
         self.descriptors: list[int] = []
