@@ -183,12 +183,12 @@ def test_kills_at_random_moments(tmp_path: Path, embedded_mqtt: Any, responder: 
     expected = of_one(write_csv(file, range(60_000)))
     generator = random.Random(seed)
     command = Command(tmp_path, embedded_mqtt.url, file)
-    kills = 0
     for _ in range(6):
-        some_more = responder.rows + generator.randrange(1, 20_000)
-        kills += command.killed_when(lambda some_more=some_more: responder.rows >= some_more)
+        # Without a limit, all that is left may come between two looks.
+        responder.rows_max = responder.rows + generator.randrange(1, 8000)
+        assert command.killed_when(lambda: responder.rows >= responder.rows_max)
+    responder.rows_max = 2 * len(expected)
     command.ends()
-    assert kills >= 3
     assert in_order(responder.accepted) == expected
     assert sorted(responder.accepted) == command.ledger()
 

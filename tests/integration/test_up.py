@@ -123,7 +123,7 @@ def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
 
     document = until(well, 60, "rows on their way")
     assert [one["name"] for one in document["processes"]] == [
-        "up", "console", "mqtt", "log", "bridge", "worker", "mapping", "agent-pi4",
+        "up", "console", "mqtt", "log", "bridge", "worker", "gateway", "mapping", "agent-pi4",
     ]  # fmt: skip
     assert {one["state"] for one in document["processes"]} == {"running"}
     assert document["stack"]["mqtt_url"] == urls[0]

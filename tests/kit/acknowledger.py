@@ -40,6 +40,8 @@ class Acknowledger:
         self.messages = 0
         self.rows = 0
         self.answering = True
+        self.rows_max = sys.maxsize
+        """Once it has so many rows, further batches are as if lost on their way."""
         self.dedup = PartitionDedup(0, [0] * limits.SHARDS)
         self._keep = keep
         self._port = port
@@ -91,6 +93,8 @@ class Acknowledger:
                 self._nonces[device] = hello.nonce
                 for held in hello.epochs:
                     self._marks.setdefault(device, {})[held.epoch] = self.dedup.acknowledged(device, held.epoch)
+                return
+            if self.rows >= self.rows_max:
                 return
             header, _ = decode_header(payload)
             self.messages += 1
