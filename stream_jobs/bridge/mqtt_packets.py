@@ -12,7 +12,7 @@ as it comes.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import msgspec
 
 from edgewater.errors import DecodeError
 from edgewater.limits import LOG_RECORD_BYTES_MAX, MIB
@@ -26,7 +26,7 @@ _PUBLISH = 0x30
 _LENGTH_BYTES_MAX = 4
 
 
-class Publish(NamedTuple):
+class Publish(msgspec.Struct, frozen=True, gc=False):
     """One PUBLISH. `packet_id` is 0 for QoS 0. A topic that is no UTF-8 has its bytes escaped."""
 
     topic: str
@@ -129,8 +129,8 @@ def _publish(data: bytes, first: int, at: int, end: int, properties: bool) -> Pu
         data[payload_at:end],
         int.from_bytes(data[topic_end:id_end]),
         qos,
-        bool(first & 8),
-        bool(first & 1),
+        first & 8 != 0,
+        first & 1 != 0,
     )
 
 

@@ -161,8 +161,7 @@ def _batches(mapping: Mapping, items: Iterable[Item]) -> Iterator[tuple[str, Row
         for stream in [*streams, READINGS_TEXT] if item.texts else streams:
             key = item.device, stream
             rows = found.setdefault(key, Rows(mapping, stream))
-            rows.add(item)
-            if rows.full(_BATCH_ROWS):
+            if rows.add(item, _BATCH_ROWS):
                 yield item.device, found.pop(key)
     for (device, _), rows in found.items():
         yield device, rows

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from edgewater.errors import RetryError
 
@@ -24,12 +24,13 @@ from .kafka_python import (
     kafka_errors,
     mapped,
 )
+from .unpacking import unpack_quickly
 
 __all__ = ["NOTE_BYTES_MAX", "Position", "TopicReader", "TopicRecord"]
 
 NOTE_BYTES_MAX = 4096
 """What Kafka keeps with an offset, unless its `offset.metadata.max.bytes` says otherwise."""
-RECORDS_MAX = 5000
+RECORDS_MAX = 30_000
 _METADATA_AGE_MS = 30_000
 """After which new partitions are seen."""
 _SPUN_S = 0.03
@@ -44,13 +45,13 @@ class Position(NamedTuple):
     note: str = ""
 
 
-class TopicRecord(NamedTuple):
-    """`time_ms` is when its producer, or the server, says it was written; -1: neither does."""
+class TopicRecord(Protocol):
+    """`timestamp` is when its producer, or the server, says it was written, in ms; -1 or None: neither does."""
 
     offset: int
-    time_ms: int
+    timestamp: int | None
     key: bytes | None
-    value: bytes
+    value: bytes | None
 
 
 class TopicReader:
@@ -77,6 +78,7 @@ class TopicReader:
             metadata_max_age_ms=_METADATA_AGE_MS,
             metrics_enabled=False,
         )
+        unpack_quickly(self._consumer)
 
     def close(self) -> None:
         """Close the connections."""
@@ -117,10 +119,7 @@ class TopicReader:
             found = self._consumer.poll(timeout_ms=round(wait_s * 1000), max_records=RECORDS_MAX)
         if not found and time.thread_time() - used_s > _SPUN_S:
             time.sleep(_PAUSE_S)
-        return {
-            key.partition: [TopicRecord(one.offset, one.timestamp, one.key, one.value or b"") for one in records]
-            for key, records in found.items()
-        }
+        return {key.partition: records for key, records in found.items()}
 
     @property
     def behind(self) -> bool:

@@ -1,6 +1,6 @@
 """Items collected into the columns of one batch.
 
-**Bounds**: `full` says when a batch is large enough; one item more never exceeds what the wire format takes, since an
+**Bounds**: `add` says when a batch is large enough; one item more never exceeds what the wire format takes, since an
 item has at most ITEM_BYTES_MAX.
 """
 
@@ -46,34 +46,30 @@ class Rows:
     def __len__(self) -> int:
         return len(self._times)
 
-    def full(self, rows_max: int) -> bool:
-        """Whether the batch should be sent now."""
-        return len(self._times) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
-
-    def add(self, item: Item) -> None:
-        """One item more."""
+    def add(self, item: Item, rows_max: int) -> bool:
+        """One item more; whether the batch should be sent now."""
         self.bytes += item.bytes
-        if self.shared:
-            rows = len(item.texts if self.stream == READINGS_TEXT else item.readings) or 1
-            if item.device not in self._devices:
-                self._devices[item.device] = len(self._devices)
-                self._device_bytes += len(item.device)
-            self._device_codes += [self._devices[item.device]] * rows
-        names = self._names
-        if self.stream == READINGS_TEXT:
+        times, names, device = self._times, self._names, self._devices.get(item.device)
+        if device is None:
+            device = self._devices[item.device] = len(self._devices)
+            self._device_bytes += len(item.device) if self.shared else 0
+        if self.stream == READINGS:
+            for name, value in item.readings.items():
+                times.append(item.time_us)
+                self._device_codes.append(device)
+                self._codes.append(names.setdefault(name, len(names)))
+                self._values.append(value)
+        elif self.stream == READINGS_TEXT:
             for name, text in item.texts.items():
-                self._times.append(item.time_us)
+                times.append(item.time_us)
+                self._device_codes.append(device)
                 self._codes.append(names.setdefault(name, len(names)))
                 self._text_codes.append(self._texts.setdefault(text, len(self._texts)))
-            return
-        if self.stream != READINGS:
-            self._times.append(item.time_us)
+        else:
+            times.append(item.time_us)
+            self._device_codes.append(device)
             self._rows.append(item.row)
-            return
-        for name, value in item.readings.items():
-            self._times.append(item.time_us)
-            self._codes.append(names.setdefault(name, len(names)))
-            self._values.append(value)
+        return len(times) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
 
     def body(self) -> bytes:
         """The body of the batch."""

@@ -79,14 +79,13 @@ class Collector:
         if found is None:
             found = self._open[key] = (mapping, Rows(mapping, stream, shared=session_of is not None), [])
         _, rows, messages = found
-        rows.add(item)
         self.bytes += item.bytes
         # Several objects of one array for one device make it wait once.
         if not messages or messages[-1] is not taken:
             taken.left += 1
             messages.append(taken)
             self.bytes += MESSAGE_BYTES
-        if rows.full(self._rows_max):
+        if rows.add(item, self._rows_max):
             self._finish(key)
 
     def _finish(self, key: tuple[str, str, str]) -> None:

@@ -16,15 +16,19 @@ import functools
 import json
 import math
 import sys
+from collections.abc import Callable
 from collections.abc import Mapping as Map
 from types import MappingProxyType
 from typing import Any, NamedTuple
+
+import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError, RejectError, quoted
 from edgewater.protocol.reading_values import exact_float, reading_value
 from edgewater.protocol.streams import READINGS
 
+from .flat_objects import FlatObjects
 from .payload_times import time_us
 from .rules import ColumnRule, Mapping, Rule
 from .senml import SENML_NAME, is_senml, senml
@@ -48,7 +52,7 @@ _FLOAT_MIN = -_FLOAT_MAX
 Value = float | int | str | bool | None
 
 
-class Item(NamedTuple):
+class Item(msgspec.Struct, frozen=True, gc=False):
     """What one object (or plain value) of a message became: readings, or one row of the mapping's columns."""
 
     device: str
@@ -243,6 +247,32 @@ class _Route(NamedTuple):
     device: str
     reading: str
     ignore: frozenset[str]
+    flat: FlatObjects | None = None
+
+
+def _collected(route: _Route, value: Any, reading: Callable[[], str], left_out: list[str]) -> _Readings:
+    """The readings of an object or a plain value; `reading` names one that has no name of its own."""
+    rule, collected = route.rule, _Readings(route, left_out)
+    if not isinstance(value, dict):
+        collected.take(value, reading())
+    elif rule.value and (rule.value in value or rule.reading.fields):
+        collected.take(value.get(rule.value), reading())
+    else:
+        for path in rule.fields or ("",):
+            collected.take(_find(value, path), path)
+    return collected
+
+
+def _flat_objects(rule: Rule) -> FlatObjects:
+    route = _Route(rule, "", "", _ignored(rule.ignore, rule.time))
+
+    def read(value: dict[str, Any], reading: str) -> tuple[dict[str, float], int]:
+        collected = _collected(route, value, lambda: reading, [])
+        if collected.left_out:
+            raise RejectError(collected.left_out[0])
+        return collected.found, collected.bytes
+
+    return FlatObjects(read, rule.value)
 
 
 @functools.cache
@@ -265,16 +295,26 @@ class Decoder:
         self._payload_bytes_max = payload_bytes_max
         self._routes: dict[str, _Route | None] = {}
         self._named: dict[str, str] = {}
+        self._flat = {
+            id(rule): _flat_objects(rule)
+            for rule in mapping.rules
+            if mapping.stream == READINGS and not (rule.unpack or rule.items or rule.reading.fields)
+        }
 
     def decode(self, topic: str, payload: bytes, received_us: int) -> list[Item]:
         """The items of one message, none where nothing in it is mapped; DecodeError with the reason where it cannot
         be read. `received_us` is the time of receipt, microseconds since 1970 UTC."""
         try:
-            route = self._route(topic)
+            route = self._routes.get(topic) or self._route(topic)
             if route is None:
                 return []
             if len(payload) > self._payload_bytes_max:
                 raise DecodeError(f"payload of {len(payload)} bytes; payload_bytes_max is {self._payload_bytes_max}")
+            if route.flat is not None and (flat := route.flat.read(payload, route.reading)) is not None:
+                rule, (fields, readings, size) = route.rule, flat
+                device = route.device or self._device(rule, topic, fields.get)
+                at_us = time_us(fields.get(rule.time), rule.timezone, received_us) if rule.time else None
+                return [Item(device, at_us or received_us, at_us is None, readings, (), size)]
             value = parsed(payload)
             route, messages = _messages(route, topic, value, received_us)
             if len(messages) > ITEMS_MAX:
@@ -292,7 +332,7 @@ class Decoder:
         if left_out:
             if not found:
                 raise DecodeError(left_out[0])
-            found[0] = found[0]._replace(left_out=tuple(left_out))
+            found[0] = msgspec.structs.replace(found[0], left_out=tuple(left_out))
         if len(found) > 1 and sum(item.rows for item in found) > READINGS_MAX:
             raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
         return found
@@ -306,7 +346,7 @@ class Decoder:
         if rule is not None:
             device = "" if rule.device.fields else self._device(rule, topic, _no_fields)
             reading = "" if rule.reading.fields else rule.reading.fill(topic, _no_fields)
-            route = _Route(rule, device, reading, _ignored(rule.ignore, rule.time))
+            route = _Route(rule, device, reading, _ignored(rule.ignore, rule.time), self._flat.get(id(rule)))
         if len(self._routes) >= TOPICS_REMEMBERED:
             self._routes.clear()
         if len(topic) <= _REMEMBERED_CHARACTERS_MAX:
@@ -349,16 +389,7 @@ class Decoder:
             if all(cell is None for cell in row):
                 return None
             return Item(device, at_us, measured_us is None, {}, row, size)
-        collected = _Readings(route, left_out)
-        if not isinstance(value, dict):
-            collected.take(value, route.reading or rule.reading.fill(topic, field))
-        elif rule.value and (rule.value in value or rule.reading.fields):
-            collected.take(value.get(rule.value), route.reading or rule.reading.fill(topic, field))
-        elif rule.fields:
-            for path in rule.fields:
-                collected.take(_find(value, path), path)
-        else:
-            collected.take(value, "")
+        collected = _collected(route, value, lambda: route.reading or rule.reading.fill(topic, field), left_out)
         if not collected.found and not collected.texts:
             return None
         return Item(device, at_us, measured_us is None, collected.found, (), collected.bytes, collected.texts)

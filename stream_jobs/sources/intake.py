@@ -74,9 +74,9 @@ class Intake:
         clock: Clock,
         alarm: Callable[[str], None],
         dead_letters: DeadLetters,
-        heard: Callable[[str, int], None],
+        heard: Callable[[dict[str, int]], None],
     ) -> None:
-        """`heard` is told of each device that a message has something of, with its rows."""
+        """`heard` is told the devices that messages had something of, with their rows."""
         self.mapping = mapping
         self.counts = Counts()
         self._decoder = Decoder(mapping, payload_bytes_max)
@@ -84,13 +84,14 @@ class Intake:
         self._alarm = alarm
         self._dead_letters = dead_letters
         self._heard = heard
+        self._untold: dict[str, int] = {}
+        self._told_messages = 0
         self._left_out_alarm_at_s = 0.0
 
     def take(self, topic: str, payload: bytes, received_us: int) -> tuple[list[Item], bytes | None]:
-        """The items of a message, and the record that the log gets of it as a dead letter."""
+        """The items of a message, and the record that the log gets of it as a dead letter. `tell` after some."""
         counts = self.counts
         counts.messages += 1
-        counts.last_message_at = self._clock.time_us() / 1e6
         try:
             items = self._decoder.decode(topic, payload, received_us)
         except DecodeError as error:
@@ -98,17 +99,27 @@ class Intake:
             counts.dead_letters += letter is not None
             counts.dead_letters_dropped += letter is None
             return [], letter
-        counts.ignored += not items
+        if not items:
+            counts.ignored += 1
         for item in items:
             rows = item.rows
             counts.rows += rows
-            self._heard(item.device, rows)
-            counts.times_of_receipt += rows if item.time_received else 0
+            self._untold[item.device] = self._untold.get(item.device, 0) + rows
+            if item.time_received:
+                counts.times_of_receipt += rows
             if item.left_out:
                 self._say_left_out(topic, item.left_out)
         if self._decoder.met:
             self._say_who_met()
         return items, None
+
+    def tell(self) -> None:
+        """Note when and from whom the messages came that were taken since the last call."""
+        if self.counts.messages != self._told_messages:
+            self._told_messages = self.counts.messages
+            self.counts.last_message_at = self._clock.time_us() / 1e6
+            self._heard(self._untold)
+            self._untold = {}
 
     def _say_left_out(self, topic: str, reasons: tuple[str, ...]) -> None:
         """Values that can be no readings: counted, and the last one said once a minute."""

@@ -12,6 +12,7 @@ and the timeouts of one call each to server and log.
 
 from __future__ import annotations
 
+import functools
 import logging
 import secrets
 import select
@@ -251,18 +252,21 @@ class KafkaMapping:
         session_of = (lambda _: session) if session else None
         collector, letters, taken = Collector(self._settings.batch_rows_max, session_of), [], 0
         devices: set[str] = set()
+        topic_of = functools.cache(self.mapping.topic_of)
         for record in records:
             if (not session and len(devices) >= CHUNK_DEVICES) or collector.bytes >= CHUNK_BYTES_MAX:
                 break
             taken += 1
-            topic = self.mapping.topic_of(record.key)
-            received_us = record.time_ms * 1000 if record.time_ms >= _FROM_MS else time_us
-            items, letter = self._intake.take(topic, record.value, received_us)
+            topic = topic_of(record.key)
+            time_ms = record.timestamp or 0
+            received_us = time_ms * 1000 if time_ms >= _FROM_MS else time_us
+            items, letter = self._intake.take(topic, record.value or b"", received_us)
             if letter is not None:
                 letters.append(Letter("", topic, letter, None))
             for item in items:
                 collector.add(self.mapping, item, Taken(0, 0))
                 devices.add(item.device)
+        self._intake.tell()
         return taken, collector.take(everything=True), letters
 
     # The log

@@ -200,6 +200,7 @@ class MappingService:
         self._log_writer.settle()
         for session in self._sessions:
             session.acknowledge()
+            session.intake.tell()
 
     def _tick_mqtt(self, now_s: float) -> None:
         if self._room:
@@ -250,10 +251,12 @@ class MappingService:
             self._flush_at_s = self._arrived_at_s + self._settings.flush_interval_s
         return self._room
 
-    def _heard(self, device: str, rows: int) -> None:
+    def _heard(self, devices: dict[str, int]) -> None:
         """Called by the threads of Kafka's topics, too."""
+        time_us = self._clock.time_us()
         with self._devices_lock:
-            self._devices.batch(device, self._clock.time_us(), rows, 0)
+            for device, rows in devices.items():
+                self._devices.batch(device, time_us, rows, 0)
 
     def _flush_due_s(self) -> float:
         assert self._flush_at_s is not None

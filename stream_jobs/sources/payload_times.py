@@ -61,6 +61,8 @@ def _of_text(text: str, timezone: str, received_us: int) -> int | None:
 def time_us(value: object, timezone: str, received_us: int = 0) -> int | None:
     """Microseconds since 1970 UTC, or None for what is no time. Text without zone is in `timezone`; of an hour that
     clocks repeat it is the last one that had begun when the message was received."""
+    if type(value) is int and _FROM_US <= value * 1000 < _UNTIL_US:
+        return value * 1000  # most devices count milliseconds
     found = None
     if isinstance(value, str):
         # Eight digits would be read as a date without separators: a number is meant.

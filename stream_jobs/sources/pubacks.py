@@ -14,18 +14,17 @@ import zlib
 from collections import deque
 from collections.abc import Iterator
 
+import msgspec
+
 __all__ = ["Acknowledgements", "Taken"]
 
 
-class Taken:
+class Taken(msgspec.Struct, eq=False, gc=False):
     """One message taken: `left` counts what has to become durable before it may be acknowledged."""
 
-    __slots__ = ("digest", "left", "packet_id")
-
-    def __init__(self, packet_id: int, digest: int) -> None:
-        self.packet_id = packet_id
-        self.digest = digest
-        self.left = 1
+    packet_id: int
+    digest: int
+    left: int = 1
 
 
 class Acknowledgements:

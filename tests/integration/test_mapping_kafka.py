@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from confluent_kafka import Producer
 
 from edgewater.certificates.identity import client_context
+from stream_jobs.kafka_client import TopicReader
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer
 from tests.integration.test_mapping import PARTITIONS, deduplicated, ready, status
 from tests.kit.certificates import Authority
@@ -137,3 +139,23 @@ def test_a_kafka_of_its_own_speaks_tls(embedded_log: EmbeddedLog, tmp_path: Path
             ready(process)
             until(lambda: status(process)["durable_rows"] == 20, 40, f"all rows\n{process.tail()}")
         assert deduplicated(embedded_log)[0] == devices.rows
+
+
+@pytest.mark.real
+def test_a_topic_is_read_without_what_was_aborted(kafka, monkeypatch):
+    """From the middle of a batch, in pieces that end in the middle of one, compressed or not."""
+    monkeypatch.setattr("stream_jobs.kafka_client.topic_reader.RECORDS_MAX", 7)
+    make_topic(kafka.bootstrap_servers)
+    for first, compression, kept in [(0, "none", True), (20, "none", False), (40, "gzip", True), (60, "none", True)]:
+        producer = Producer(
+            {"bootstrap.servers": kafka.bootstrap_servers, "transactional.id": "t", "compression.type": compression}
+        )
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        for number in range(first, first + 20):
+            producer.produce(TOPIC, b"%050d" % number, b"key", 0, timestamp=1_790_000_000_000 + number)
+        assert not producer.flush(30)
+        (producer.commit_transaction if kept else producer.abort_transaction)(30)
+    with closing(TopicReader(kafka.bootstrap_servers, TOPIC, "g", client_id="c", timeout_s=30)) as reader:
+        found = [(one.key, int(one.value), one.timestamp) for one in reader.between(0, 3, 83)]
+    assert found == [(b"key", number, 1_790_000_000_000 + number) for number in [*range(3, 20), *range(40, 80)]]

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import json
 import math
+import random
 from collections import Counter
+from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.wire import decode_columns, decode_header
 from stream_jobs.jobs.arrow_columns import Batch, arrow_table
 from stream_jobs.sources.collector import Collector, Numbers
+from stream_jobs.sources.declared import read_mappings
 from stream_jobs.sources.decode import READINGS_MAX, Decoder, Item
 from stream_jobs.sources.pubacks import Taken
 from tests.fuzz.known import MAPPINGS
@@ -75,3 +80,43 @@ def test_any_message_gives_rows_that_travel_or_a_reason(number: int, topic: str,
         else:
             for position, name in enumerate(("a", "b")):
                 assert table[name].to_pylist() == [item.row[position] for item in own]
+
+
+RULES = [
+    "", 'time = "t"', 'fields = ["a", "x.y"]', 'ignore = ["b"]\nnames = { a = "x.y" }', 'value = "a"\ntime = "t"',
+    'device = "{field:b}"\nignore = ["b"]', 'reading = "{field:b}"', 'items = "a"', "values = { ON = 7 }",
+]  # fmt: skip
+FIELDS = ['"a"', '"\\u0061"', '"b"', '"t"', '"value"', '"x.y"', '""', '"ü"', '"q\\""']
+NUMBERS = [
+    "1",
+    "-0",
+    "-0.0",
+    "0.1",
+    "1e-400",
+    "2.5E3",
+    "true",
+    "1790000000000",
+    "1790000000.25",
+    "0.30000000000000004441",
+]
+OTHERS = ["9007199254740993", "1" + "0" * 30, "1e400", "NaN", "null", '"ON"', '"12"', '"\\ud800"', "[1]", "{}", "01"]
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_flat_objects_are_read_as_all_others(rule, seed):
+    """A blank in front keeps a payload from the quick way. Fields may be there twice."""
+    device = "" if "device" in rule else 'device = "{1}"'
+    (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\ntopic = "s/#"\n{device}\n{rule}')
+    decoder, generator = Decoder(mapping, 65536), random.Random(seed)
+
+    def read(topic, text):
+        try:
+            return [repr(replace(item, texts=dict(item.texts))) for item in decoder.decode(topic, text.encode(), 5)]
+        except DecodeError as error:
+            return str(error)
+
+    for _ in range(3000):
+        fields = generator.choices(FIELDS, k=generator.randrange(4))
+        text = "{" + ",".join(f"{field} :{generator.choice(3 * NUMBERS + OTHERS)}" for field in fields) + "}"
+        topic = generator.choice(["s/one/level", "s/two/flow", "s/two/b"])
+        assert read(topic, text) == read(topic, f" {text}"), text
