@@ -38,7 +38,7 @@ _FIXED_WIDTH = {"timestamp": 8, "float64": 8, "int64": 8}
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 
-class Column(msgspec.Struct, frozen=True):
+class Column(msgspec.Struct, frozen=True, gc=False):
     """One column of `rows` values; `names` only for a dictionary, whose codes are `width` bytes each."""
 
     name: str

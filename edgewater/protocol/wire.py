@@ -110,7 +110,11 @@ class Reason(IntEnum):
     LOST = 3
 
 
-class Header(msgspec.Struct, frozen=True):
+_KINDS = {kind.value: kind for kind in Kind}
+"""Calling an enum is slow."""
+
+
+class Header(msgspec.Struct, frozen=True, gc=False):
     """The fixed part of a message. `function_version` is 8 bytes, `trace` 24 or none."""
 
     kind: Kind
@@ -302,9 +306,9 @@ def message_header(data: bytes | memoryview) -> Header:
             bytes(data[_FIXED.size : trace_at]), device_bytes, stream_bytes, kind == Kind.BATCH
         )
         header = Header(
-            Kind(kind), device, epoch, seq_first, seq_last, rows, stream, function, function_version,
-            bytes(data[trace_at:names_end]), Reason(reason), body_version, coding, body_bytes, raw_bytes, body_crc32,
-            size,
+            _KINDS.get(kind) or Kind(kind), device, epoch, seq_first, seq_last, rows, stream, function,
+            function_version, bytes(data[trace_at:names_end]), Reason(reason) if reason else Reason.NONE, body_version,
+            coding, body_bytes, raw_bytes, body_crc32, size,
         )  # fmt: skip
         return _checked_header(header)
     except (ValueError, RejectError) as error:

@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import TypeVar
 
+import msgspec
+
 from edgewater.protocol.acknowledgements import HeldEpoch
 from edgewater.protocol.dedup import Outcome, PartitionDedup, Verdict
 from edgewater.protocol.wire import Header, Kind, Reason, encode_skip, message_header
@@ -47,8 +49,7 @@ class Refused(Enum):
     """This partition does not own the shard."""
 
 
-@dataclass(frozen=True, slots=True)
-class Ticket:
+class Ticket(msgspec.Struct, frozen=True, gc=False):
     """One append under way. `turn` tells whether the epoch's position was truncated since."""
 
     header: Header
@@ -77,8 +78,7 @@ class Held(Enum):
     """Ask again when the appends of this epoch that are under way are settled."""
 
 
-@dataclass(slots=True)
-class _Ahead:
+class _Ahead(msgspec.Struct, gc=False):
     position: int
     turn: int = 0
     under_way: int = 0

@@ -10,7 +10,8 @@ import contextlib
 import os
 from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple
+
+import msgspec
 
 from edgewater import tracing
 from edgewater.protocol.wire import Kind
@@ -22,7 +23,7 @@ from .partition_bridge import Ticket
 __all__ = ["Answered", "Window"]
 
 
-class Answered(NamedTuple):
+class Answered(msgspec.Struct, frozen=True):
     """What became of one append to `topic`. Dead letters and checkpoints have no ticket. `connection` is the one that
     brought the answer."""
 

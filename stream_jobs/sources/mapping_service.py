@@ -43,12 +43,15 @@ __all__ = ["MappingService"]
 
 _log = logging.getLogger(__name__)
 
-MESSAGES_A_TURN = 128
+MESSAGES_A_TURN = 512
 PAUSE_AFTER_S = 20.0
 ALARMS_MAX = 20
 BURST_MESSAGES = 10
 """So many messages waiting, and none coming for QUIET_S: the broker's limit of unacknowledged messages is reached."""
 QUIET_S = 0.01
+_FLOOD_MESSAGES = 200
+_GATHER_S = 0.004
+"""With so many messages waiting, the next are left to gather: waking for each costs us and the broker more than it."""
 _STATUS_INTERVAL_S = 0.5
 _DEVICES_INTERVAL_S = 2.0
 _TICK_INTERVAL_S = 0.1
@@ -226,6 +229,9 @@ class MappingService:
         for connection in connections:
             connection.register(poll, reading=room)
         unread = room and any(connection.unread for connection in connections)
+        if not unread and any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in self._sessions):
+            time.sleep(_GATHER_S)
+            now_s += _GATHER_S
         ready = dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
         for connection in connections:
             connection.exchange(ready, MESSAGES_A_TURN, lambda: self._room)
