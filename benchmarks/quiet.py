@@ -1,11 +1,11 @@
 """What `edgewater up` writes to the disk and takes of the machine while little happens.
 
-    python benchmarks/quiet.py [--rates 0 10 1000] [--seconds 120] [--after 300]
+    python benchmarks/quiet.py [--rates 0 10 1000] [--seconds 300] [--after 1100]
     python benchmarks/quiet.py --quick
 
 One function gives so many readings a second (0: it is called, and has none). Everything lies on an ext4 file system of
 its own in a loop device, whose counters include the journal; without root only what each process wrote is counted.
-It is measured after 300 s, when the spool's write-ahead log has its size. Printed: GB a day, the files that the lake
+It is measured after 1100 s, when the spool's write-ahead log has its size. Printed: GB a day, the files that the lake
 has more after an hour at this pace, CPU in percent of a core, and memory.
 
 **Delivery**: exits 1 when fewer rows landed than the function gave in the time. **Bounds**: an image of 1 GiB.
@@ -73,8 +73,8 @@ def main() -> int:
     """A row for each rate."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rates", type=int, nargs="+", default=[0, 10, 1000])
-    parser.add_argument("--seconds", type=float, default=120)
-    parser.add_argument("--after", type=float, default=300, help="seconds before it is measured")
+    parser.add_argument("--seconds", type=float, default=300)
+    parser.add_argument("--after", type=float, default=1100, help="seconds before it is measured")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:

@@ -4,6 +4,7 @@ docs/internals/spool.md has the whole format. The pragmas, and why:
 
     journal_mode=WAL, synchronous=FULL   a commit that returned survives the loss of power, for one sync
     journal_size_limit, wal_autocheckpoint   the write-ahead log stays small
+    page_size                            a commit writes four pages at least, and flash wears by what is written
     auto_vacuum=INCREMENTAL              pages of trimmed batches can be given back in slices
     cache_size, temp_store               memory on a small device is scarce, and blobs are read once
 
@@ -33,6 +34,8 @@ VERSION = 1
 APPLICATION_ID = 0x45645370
 WAL_BYTES = 8 * 1024 * 1024
 CACHE_KIB = 1024
+PAGE_BYTES = 1024
+_CHECKPOINT_BYTES = 4_096_000
 _MAGIC = b"SQLite format 3\0"
 _TRANSIENT = {
     sqlite3.SQLITE_FULL: "free space on its disk",
@@ -132,10 +135,13 @@ class SpoolFile:
         run(f"PRAGMA cache_size = -{CACHE_KIB}")
         run("PRAGMA temp_store = MEMORY")
         if not tables:
+            run(f"PRAGMA page_size = {PAGE_BYTES}")
             run("PRAGMA auto_vacuum = INCREMENTAL")
         run("PRAGMA journal_mode = WAL")
         run("PRAGMA synchronous = FULL")
         run(f"PRAGMA journal_size_limit = {WAL_BYTES}")
+        self.page_bytes: int = run("PRAGMA page_size").fetchone()[0]
+        run(f"PRAGMA wal_autocheckpoint = {_CHECKPOINT_BYTES // self.page_bytes}")
         if not tables:
             self.database.executescript(
                 f"BEGIN;{SCHEMA}PRAGMA application_id = {APPLICATION_ID};PRAGMA user_version = {VERSION};COMMIT;"

@@ -1,9 +1,9 @@
 """Loads the files of functions and jobs again when they are saved while `edgewater up` runs.
 
 A saved file is checked first, in a process of its own (`edgewater functions check`, `edgewater jobs check`). When it
-loads, the part that runs it is started again; a broken one is told with its line, and the version before goes on.
+loads, its job or its functions are started again; a broken one is told with its line, and the version before goes on.
 
-**Delivery**: a part ends in order, so no row is lost; its functions are not called for a second or two. **Bounds**: one
+**Delivery**: they end in order, so no row is lost; the functions of other files go on meanwhile. **Bounds**: one
 look every LOOK_S; a check may take CHECK_TIMEOUT_S; several files of one part are loaded when all of them are whole.
 """
 
@@ -113,7 +113,7 @@ class SavedFiles:
         elif changed := [other for other in others if other.saved != other.running]:
             for other in changed:
                 other.running = other.saved
-            self._supervisor.restart(file.service)
+            self._supervisor.restart(file.service, by_signal=file.kind == "functions")
             self._say(f"{', '.join(str(other.path) for other in changed)} was saved, and is loaded again")
         else:
             self._say(f"{file.path} was saved, and is again as it runs")

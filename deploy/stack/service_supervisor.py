@@ -272,9 +272,12 @@ class Supervisor:
         service = self.services[name]
         return self._end([service], timeout_s)[0]
 
-    def restart(self, name: str) -> None:
-        """End a child in order and start it again."""
+    def restart(self, name: str, *, by_signal: bool = False) -> None:
+        """End a child in order and start it again. `by_signal`: once it is ready, it renews itself on SIGUSR1."""
         service = self.services[name]
+        if by_signal and service.process is not None and self.status(name) is not None:
+            service.process.send_signal(signal.SIGUSR1)
+            return
         self._end([service])
         service.restart = True
         service.failures = service.rapid_ends = 0

@@ -107,11 +107,13 @@ class Stack:
         mqtt_local_port: int = 0,
         log_port: int = 0,
         mqtt_options: Sequence[str] = (),
+        await_worker: bool = True,
     ) -> Addresses:
         """Start all four; returns when each is ready. StopError names the one that is not.
 
         The broker listens at `host`, the log on loopback unless its settings say otherwise; port 0 is any free one. A
         broker with an identity needs `mqtt_local_port`, by which the stack's own parts reach it without certificates.
+        The worker takes longest: who has more to start does that meanwhile, and waits for it then.
         """
         supervisor = self.supervisor
         self._start(
@@ -139,7 +141,8 @@ class Stack:
         )  # fmt: skip
         self._start_worker("worker", ())
         supervisor.wait_ready("bridge", START_TIMEOUT_S, lambda status: status.get("ready"))
-        supervisor.wait_ready("worker", START_TIMEOUT_S)
+        if await_worker:
+            supervisor.wait_ready("worker", START_TIMEOUT_S)
         return self.addresses
 
     def _start(self, name: str, *arguments: str | Path, group: str = "", first_tries: int = FAILURES_MAX) -> None:

@@ -50,7 +50,7 @@ __all__ = ["Up", "UpOptions", "worker_names"]
 
 LOADING_TIMEOUT_S = 30.0
 DRAIN_TIMEOUT_S = 2.0
-_STATUS_INTERVAL_S = 0.5
+_STATUS_INTERVAL_S = 1.0
 _PAUSE_S = 0.2
 _INTERRUPTED = 130
 _FAILURE_CHARACTERS_MAX = 500
@@ -187,7 +187,7 @@ class Up:
         self._console_port = start_console(stack, kept, self._host)
         addresses = stack.start(
             host=self._host, mqtt_port=port, mqtt_local_port=local_port, log_port=log_port,
-            mqtt_options=() if self._door is None else self._door.broker_options(),
+            mqtt_options=() if self._door is None else self._door.broker_options(), await_worker=False,
         )  # fmt: skip
         self._ports = {
             **kept,
@@ -200,6 +200,18 @@ class Up:
         if self._gateway:
             self._ports["gateway"] = int(self._gateway.rpartition(":")[2])
         stack.lock.keep_ports(self._ports)
+        self._start_jobs_and_others()
+        if options.functions or self._agent_settings.functions:
+            self._start_agent(self._http_port(kept))
+            if urls := self._http_urls():
+                stack.lock.keep_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
+        stack.supervisor.wait_ready("worker", START_TIMEOUT_S)
+        return addresses
+
+    def _start_jobs_and_others(self) -> None:
+        options, stack = self.options, self._stack
+        if options.jobs or self._configuration.alarms:
+            stack.supervisor.wait_ready("worker", START_TIMEOUT_S)  # it makes the lake
         names = worker_names(options.jobs)
         for name, file in zip(names, options.jobs, strict=True):
             self._saved.watch(name, "jobs", [file])
@@ -211,11 +223,6 @@ class Up:
                 stack.supervisor.wait_ready(name, START_TIMEOUT_S)
             else:
                 stack.supervisor.wait_ready(name, START_TIMEOUT_S, lambda status: status.get("ready", True))
-        if options.functions or self._agent_settings.functions:
-            self._start_agent(self._http_port(kept))
-            if urls := self._http_urls():
-                stack.lock.keep_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
-        return addresses
 
     def _http_port(self, kept: Mapping[str, int]) -> int:
         """The port of the first function that is served over HTTP; the next ones have the following."""

@@ -42,8 +42,8 @@ __all__ = ["Held", "NewBatch", "Place", "Spool", "SpoolSettings", "read_ledger"]
 _Message: TypeAlias = bytes
 """The class below has a property `bytes`."""
 TRIM_SLICE = 256
-_VACUUM_PAGES = 256
-_FREE_PAGES_KEPT = 4096
+_VACUUM_BYTES = 1024 * 1024
+_FREE_BYTES_KEPT = 16 * 1024 * 1024
 """16 MiB for the batches to come, so that steady traffic does not grow and shrink the file in turn."""
 
 
@@ -353,14 +353,15 @@ class Spool:
 
     def shrink(self) -> bool:
         """Give a slice of free pages back to the disk, if there are many; True when more are left."""
+        pages = _VACUUM_BYTES // self._file.page_bytes
         try:
-            free = self._run("PRAGMA freelist_count").fetchone()[0] - _FREE_PAGES_KEPT
+            free = self._run("PRAGMA freelist_count").fetchone()[0] - _FREE_BYTES_KEPT // self._file.page_bytes
             if free > 0:
                 # A script: `execute` takes one step of a statement without columns, and each step frees one page.
-                self._file.database.executescript(f"PRAGMA incremental_vacuum({min(free, _VACUUM_PAGES)})")
+                self._file.database.executescript(f"PRAGMA incremental_vacuum({min(free, pages)})")
         except sqlite3.Error as error:
             raise self._file.classified(error) from None
-        return bool(free > _VACUUM_PAGES)
+        return bool(free > pages)
 
     def forget(self, epoch: int) -> None:
         """Forget an old epoch that is drained. RejectError for one that is not, or that this opening made."""

@@ -236,7 +236,12 @@ class Offsets(_Database):
         """Replace the group's offsets of these partitions, all or none."""
         rows = [(group, each.topic, each.partition, each.offset, each.leader_epoch, each.metadata) for each in offsets]
         with self._transaction() as connection:
-            connection.executemany("INSERT OR REPLACE INTO offsets VALUES (?, ?, ?, ?, ?, ?)", rows)
+            # Idle consumers commit the same again and again; an update that changes nothing writes nothing.
+            connection.executemany(
+                'INSERT INTO offsets VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT ("group", topic, partition) DO UPDATE '
+                "SET offset = excluded.offset, leader_epoch = excluded.leader_epoch, metadata = excluded.metadata",
+                rows,
+            )
             crash_point("log.offsets.before_commit")
         crash_point("log.offsets.after_commit")
 
@@ -263,7 +268,7 @@ class Offsets(_Database):
             known: dict[str, int] = dict(connection.execute('SELECT "group", seconds FROM idle'))
             now = {name: known.get(name, 0) + more_s for name in idle}
             ended = {name for name, seconds in now.items() if seconds >= kept_s}
-            connection.execute("DELETE FROM idle")
+            connection.execute("DELETE FROM idle WHERE true")  # without WHERE an empty table is written, too
             connection.executemany("INSERT INTO idle VALUES (?, ?)", [(n, s) for n, s in now.items() if n not in ended])
             connection.executemany('DELETE FROM offsets WHERE "group" = ?', [(name,) for name in ended])
         return ended

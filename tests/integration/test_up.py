@@ -202,8 +202,10 @@ def test_saved_files_are_loaded_again_and_broken_ones_are_not(up: Running, tmp_p
     boiler.write_text(FUNCTION.replace("71.5", "1 +"))
     until(lambda: "boiler.py:5: SyntaxError: invalid syntax; the version before goes on" in up.said, 20, "the line")
     assert up.status()[0] == 0
+    pids = [one["pid"] for one in up.status()[1]["processes"]]
     boiler.write_text(FUNCTION.replace("71.5", "72.5"))
     until(lambda: rows("readings", 72.5), 40, "the second version's rows")
+    assert [one["pid"] for one in up.status()[1]["processes"]] == pids
     job.write_text(JOB.format(least=50))
     until(lambda: "hot.py was saved, and is loaded again" in up.said, 30, "the job")
     until(lambda: rows("hot", 72.5), 40, "the job's rows")

@@ -24,7 +24,7 @@ class World:
         self.one, self.other = folder / "one.py", folder / "other.py"
         for file in (self.one, self.other):
             file.write_text(WELL.format(name=file.stem, value=1))
-        supervisor = SimpleNamespace(restart=self.restarted.append)
+        supervisor = SimpleNamespace(restart=lambda name, **_: self.restarted.append(name))
         self.files = SavedFiles(supervisor, self.said.append)  # type: ignore[arg-type]
         self.files.watch("agent", "functions", [self.one, self.other])
 

@@ -47,3 +47,16 @@ def test_a_group_without_members_is_forgotten_after_a_week(tmp_path: Path) -> No
     assert days(tmp_path, 1, reads="job") == ["job"]
     assert days(tmp_path, IDLE_KEPT_S // DAY_S - 1) == ["job"]
     assert days(tmp_path, 1) == []
+
+
+def test_what_changes_nothing_is_not_written(tmp_path):
+    """An idle stack commits the same offsets for ever."""
+    offsets, log = Offsets(tmp_path), tmp_path / "offsets.sqlite-wal"
+    offsets.commit("g", [CommittedOffset("t", 0, 5, -1, "")])
+    before = log.stat().st_size
+    offsets.commit("g", [CommittedOffset("t", 0, 5, -1, "")])
+    offsets.expire([], 60, 600)
+    assert log.stat().st_size == before
+    offsets.commit("g", [changed := CommittedOffset("t", 0, 6, 2, "note")])
+    assert offsets.committed("g") == {("t", 0): changed}
+    offsets.close()
