@@ -1,4 +1,4 @@
-"""Runs a job's steps with a memory and its final queries: follows the lake, a second or two behind.
+"""Runs a job's steps with a memory and its final and stored queries: follows the lake, a second or two behind.
 
     new rows of a stream's table, in the order of their time -> the step -> results and memory, in one transaction
 
@@ -32,10 +32,12 @@ from stream_jobs.jobs.final_queries import FinalQuery
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.keyed import OF_ROW, Found, Key, KeyedStep, Memory
 from stream_jobs.jobs.queries import finals_of
+from stream_jobs.jobs.windows import StoredQuery
 
 from .new_rows import IN_ORDER, NewRows, batches, dicts_of
 from .step_results import fitting_results, letters_of
 from .stored_memory import Entries, StoredMemory
+from .stored_windows import StoredWindows
 
 __all__ = ["Follower", "FollowerThread"]
 
@@ -62,10 +64,15 @@ class _Followed:
 
 
 class Follower:
-    """Of one job; for one thread. `landed` is `Landed.until`, which final queries need."""
+    """Of one job; for one thread. `landed` is `Landed.until`, which queries need; `retention_s` is by table."""
 
     def __init__(
-        self, lake: Commits, job: Job, clock: Clock, landed: Callable[[Snapshot], datetime | None] = lambda _: None
+        self,
+        lake: Commits,
+        job: Job,
+        clock: Clock,
+        landed: Callable[[Snapshot], datetime | None] = lambda _: None,
+        retention_s: Mapping[str, int] | None = None,
     ) -> None:
         self._lake = lake
         self._job = job
@@ -75,6 +82,8 @@ class Follower:
         self._is_loaded = False
         self._steps: list[_Followed] = []
         self._finals = finals_of(job)
+        self._retention_s = retention_s or {}
+        self._windows: list[StoredWindows] = []
         self._written: Entries = {}
         """Of each final query, the time before which its results are there."""
         self._kept_s = clock.monotonic_s()
@@ -118,6 +127,10 @@ class Follower:
             stored = self._stored.load()
             self._steps = [_Followed(step, stored) for step in self._job.keyed]
             self._written = stored[_FINALS, "until"]
+            queries = [StoredQuery(name, one.text) for name, one in self._job.queries.items() if one.stored]
+            self._windows = [
+                StoredWindows(one, stored, self._clock, self._retention_s.get(one.stream)) for one in queries
+            ]
         self._lake.publish()  # who led when the last results were committed may be dead
         snapshot, found = self._lake.snapshot(), Found()
         for followed in self._steps:
@@ -126,7 +139,7 @@ class Follower:
         appends = fitting_results(self._lake, found)
         if found.results:
             self._tell("results", [why for _, why in found.failures[raised:]])
-        appends |= self._final_results(snapshot)
+        appends |= self._query_results(snapshot)
         results = sum(rows.num_rows for rows in appends.values())
         if found.failures:
             appends["dead_letters"] = letters_of(self._job.name, found.failures)
@@ -164,14 +177,14 @@ class Follower:
         again.failures = [(row, why) for row, why in again.failures if _place(row) in new]
         found.add(again)
 
-    # Final queries
+    # Queries
 
-    def _final_results(self, snapshot: Snapshot) -> dict[str, pa.Table]:
-        """Of windows that have closed. A query that fails waits where it is, and says so."""
+    def _query_results(self, snapshot: Snapshot) -> dict[str, pa.Table]:
+        """Of windows that have closed, or have new rows. A query that fails waits where it is, and says so."""
         try:
-            landed = self._landed(snapshot) if self._finals else None
+            landed = self._landed(snapshot) if self._finals or self._windows else None
         except RetryError as error:
-            self._tell(_FINALS, [f"final results wait for the log: {error}"], put_aside=False)
+            self._tell(_FINALS, [f"queries wait for the log: {error}"], put_aside=False)
             return {}
         self._tell(_FINALS, [])
         found = {}
@@ -181,11 +194,22 @@ class Follower:
                     found[final.table] = rows
             except RejectError as error:
                 self._tell(final.table, [f"table {final.table} waits: {error}"], put_aside=False)
+        # After a power cut, rows that were seen may be missing until the log is read again.
+        for windows in self._windows if landed is not None else ():
+            table = windows.query.table
+            try:
+                if rows := windows.results(self._lake, snapshot):
+                    found[table] = rows
+                self._tell(table, [*windows.failed.values()], put_aside=False)
+            except RejectError as error:
+                self._tell(table, [f"table {table} waits: {error}"], put_aside=False)
         return found
 
     def _closed(self, snapshot: Snapshot, final: FinalQuery, landed: datetime) -> pa.Table | None:
         entry = f"until {final.table}"
         start = msgspec.msgpack.decode(self._written[entry]) if entry in self._written else None
+        if start is None and final.table in snapshot.tables:
+            raise RejectError("it has rows of something else; give the table another name")
         with asking([]) as ask:
             end = ask(final.closed(landed), None)["until"][0].as_py()
         if start is not None and end <= start:
@@ -199,18 +223,21 @@ class Follower:
 
     def _commit(self, appends: Mapping[str, pa.Table], *, keep: bool) -> None:
         """One transaction with results and memory, where there are any, or it is time."""
-        late = any(followed.late for followed in self._steps)
+        late = any(followed.late for followed in self._steps) or any(one.replaces for one in self._windows)
         if not (appends or late or (keep and any(followed.memory.changed for followed in self._steps))):
             return
         changed = {one.step.name: one.memory.changes() | one.rows.changes() for one in self._steps}
+        changed |= {one.name: one.changes() for one in self._windows}
         self._stored.commit(appends, {**changed, _FINALS: self._written}, self._replaced if late else None)
         self._kept_s = self._clock.monotonic_s()
         for followed in self._steps:
             followed.late.clear()
+        for windows in self._windows:
+            windows.replaces = None
 
     def _replaced(self, snapshot: Snapshot) -> dict[str, Removal]:
-        """The results that keys with late rows had from there on."""
-        found = {}
+        """The results that keys with late rows had from there on, and those of windows with new rows."""
+        found = {table: gone for windows in self._windows for table, gone in windows.removals(snapshot).items()}
         for followed in self._steps:
             parts = [_of_keys(followed.step, some, OF_ROW) for some in _batched([*followed.late.items()])]
             for table in followed.step.tables:

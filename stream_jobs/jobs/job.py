@@ -130,11 +130,17 @@ class Step:
 
 
 class Query(NamedTuple):
-    """The text of `Job.sql`, the line at which the file calls it, and its `final`."""
+    """The text of `Job.sql`, the line at which the file calls it, its `final` and `stored`."""
 
     text: str
     line: int
     final_s: float | None = None
+    stored: bool = False
+
+    @property
+    def has_files(self) -> bool:
+        """Whether its results are written, and not computed by who reads them."""
+        return self.stored or self.final_s is not None
 
 
 class Job:
@@ -218,13 +224,16 @@ class Job:
 
         return register
 
-    def sql(self, table: str, query: str | Path, *, final: str | timedelta | None = None) -> None:
+    def sql(self, table: str, query: str | Path, *, final: str | timedelta | None = None, stored: bool = False) -> None:
         """Have a table that holds what `query`, one SELECT or a file with one, gives for all rows that have arrived. It
         may read streams, tables of the lake, and tables of this job that are written above it.
 
         With `final`, like "10 min", each result is written once, so long after the end of its window, and never
-        changes; rows that come later are in `<table>_late` (see `final_queries.py`)."""
+        changes; rows that come later are in `<table>_late` (see `final_queries.py`). With `stored`, results are written
+        about once a minute, and late rows correct them."""
         name = check_table_name(table)
+        if stored and final is not None:
+            raise RejectError(f"table {name} has final=, which never changes, and stored=, which does; choose one")
         if name in KNOWN_TABLES or name in _OWN:
             raise RejectError(f"table {name} is Edgewater's own; give the query's table another name")
         if name in self.tables:
@@ -234,12 +243,12 @@ class Job:
         frame = inspect.currentframe()
         line = frame.f_back.f_lineno if frame is not None and frame.f_back is not None else 0
         text = query.read_text("utf-8") if isinstance(query, Path) else query
-        self.queries[name] = Query(text.strip().rstrip(";"), line, None if final is None else seconds_of(final))
+        self.queries[name] = Query(text.strip().rstrip(";"), line, None if final is None else seconds_of(final), stored)
 
     @property
     def follows_the_lake(self) -> bool:
-        """Whether it has steps with a memory, or final queries."""
-        return bool(self.keyed) or any(query.final_s is not None for query in self.queries.values())
+        """Whether it has steps with a memory, or queries whose results are written."""
+        return bool(self.keyed) or any(query.has_files for query in self.queries.values())
 
     def reads(self, stream: str) -> bool:
         """Whether the rows of `stream` go anywhere in this job."""

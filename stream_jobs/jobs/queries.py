@@ -17,6 +17,7 @@ from lake.transaction.records import Column
 from .arrow_columns import PROVENANCE, arrow_type
 from .final_queries import FinalQuery
 from .job import Job
+from .windows import StoredQuery
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -83,16 +84,20 @@ def answers(job: Job, tables: Mapping[str, Any]) -> dict[str, Any]:
                 other = name if name in reads else later[0]
                 raise RejectError(f"{name} reads {other}, which is written below it; move it down")
             final = None if query.final_s is None else FinalQuery(name, query.text, query.final_s)
-            if final is not None and final.stream in job.tables:
-                raise RejectError(f"final= is for a query over a stream, and {final.stream} is none; leave it out")
+            written = StoredQuery(name, query.text) if query.stored else final
+            if written is not None and written.stream in job.tables:
+                raise RejectError(
+                    f"{written.option} is for a query over a stream, and {written.stream} is none; leave it out"
+                )
             if not all(each in known for each in reads):
                 continue
             relations = [Relation(each, _columns(known[each]), None, rows=known[each]) for each in reads]
             with asking(relations) as ask:
                 known[name] = found[name] = ask(query.text, None)
-                if final is not None:
+                if written is not None:
                     columns_of(found[name].schema, name)  # refuses types that a lake does not store
-                    known[name] = found[name] = ask(final.results(), None)
+                    known[name] = found[name] = ask(written.results(), None)
+                if final is not None:
                     found[f"{name}_late"] = ask(final.late, None)
         except RejectError as error:
             raise QueryError(name, f"{name}: {error}".replace(f"{name}: {name}: ", f"{name}: ")) from None
@@ -117,7 +122,7 @@ def keep_queries(lake: Commits, job: Job) -> None:
     from lake.snapshot import JOB_TABLES
 
     snapshot = lake.snapshot()
-    texts = {name: query.text for name, query in job.queries.items() if query.final_s is None}
+    texts = {name: query.text for name, query in job.queries.items() if not query.has_files}
     texts |= {f"{final.table}_late": final.late for final in finals_of(job)}
     for name in texts:
         if name in snapshot.tables:

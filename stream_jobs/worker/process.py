@@ -80,7 +80,7 @@ def run_worker(
 
 
 def _follow(settings: WorkerSettings, job: Job) -> None:
-    """Run steps with a memory and final queries until a signal: they read the lake, so there is no consumer."""
+    """Run steps with a memory and written queries until a signal: they read the lake, so there is no consumer."""
     from lake.commits import open_commits
 
     stopping = threading.Event()
@@ -97,7 +97,8 @@ def _follower(lake: Commits, job: Job, settings: WorkerSettings) -> Follower:
     from stream_jobs.following.follower import Follower
     from stream_jobs.following.landed import Landed
 
-    return Follower(lake, job, SystemClock(), Landed(lake, lambda: _connected(settings), SystemClock()).until)
+    landed = Landed(lake, lambda: _connected(settings), SystemClock())
+    return Follower(lake, job, SystemClock(), landed.until, parsed_retention(settings.retention))
 
 
 def _keep_queries(settings: WorkerSettings, job: Job) -> None:

@@ -32,6 +32,7 @@ job = Job("kinds")
 SUMS = "SELECT time_bucket(INTERVAL '1 s', ts) AS ts, sum(value) AS value FROM readings GROUP BY ALL"
 job.sql("sums", SUMS)
 job.sql("finals", SUMS, final="2 s")
+job.sql("kept", SUMS, stored=True)
 
 @job.step(stream="readings", table="copies")
 def copies(rows):
@@ -66,7 +67,8 @@ def modelled(rows):
             finals[second] += row["value"]
         totals.append((row["ts"], row["value"] + (totals[-1][1] if totals else 0)))
     copies = [(row["ts"], row["value"]) for row in rows]
-    return {"sums": [*sums.items()], "finals": [*finals.items()], "totals": totals, "copies": copies}
+    sums = [*sums.items()]
+    return {"sums": sums, "kept": sums, "finals": [*finals.items()], "totals": totals, "copies": copies}
 
 
 @pytest.mark.long
@@ -113,7 +115,7 @@ def test_equal_to_the_model(tmp_path, seed) -> None:
             return not differing
 
         try:
-            until(equal, 60, "all results", poll_s=1)
+            until(equal, 150, "all results", poll_s=1)
         finally:
             print(differing, up.said)
         assert max(Counter((one["number"], one["event"]) for one in messages() if "event" in one).values()) == 1
