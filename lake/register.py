@@ -41,6 +41,7 @@ __all__ = [
     "known_devices",
     "register_version",
     "registered",
+    "registered_names",
     "views_over",
     "with_units",
 ]
@@ -88,14 +89,15 @@ class Entry:
     values: dict[str, str] = field(default_factory=dict)
 
 
-def registered(snapshot: Snapshot, device: str | None = None) -> dict[str, Entry]:
-    """The register, by device; or what it has of one `device`, and of ALL."""
+def registered(snapshot: Snapshot, devices: str | list[str] | None = None) -> dict[str, Entry]:
+    """The register, by device; or what it has of one or some `devices`, and of ALL."""
+    names = [] if devices is None else [ALL, *([devices] if isinstance(devices, str) else devices)]
+    where = f"WHERE device IN ({', '.join('?' * len(names))})" if names else ""
     found = defaultdict[str, Entry](Entry)
     for table in (DEVICES, LIMITS):
         if table not in snapshot.tables:
             continue
-        where, parameters = ("", []) if device is None else ("WHERE device IN (?, ?)", [device, ALL])
-        rows = snapshot.query(f"FROM {table} {where}", parameters).arrow()
+        rows = snapshot.query(f"FROM {table} {where}", names).arrow()
         entries = [found[name] for name in rows["device"].to_pylist()]
         changed = rows["changed_at"].combine_chunks().dictionary_encode(null_encoding="encode")
         times = changed.dictionary.to_pylist()
@@ -110,6 +112,12 @@ def registered(snapshot: Snapshot, device: str | None = None) -> dict[str, Entry
                     if value:
                         entry.values[reading + key] = value
     return dict(sorted(found.items()))
+
+
+def registered_names(snapshot: Snapshot) -> set[str]:
+    """The keys of `registered`."""
+    tables = [f"SELECT device FROM {table}_partials" for table in (DEVICES, LIMITS) if table in snapshot.tables]  # noqa: S608
+    return {*snapshot.query(" UNION ALL ".join(tables)).arrow()["device"].to_pylist()} if tables else set()
 
 
 def register_version(snapshot: Snapshot) -> tuple[int | None, ...]:

@@ -34,7 +34,8 @@ class SeenDevice:
     """What the lake has of a device; `readings` are names of readings, and of the tables of other streams."""
 
     device: str
-    last_at: datetime | None = None
+    last_at: float | None = None
+    """Seconds since 1970: making datetimes would take longer than the query."""
     rows: int = 0
     readings: list[str] = field(default_factory=list)
 
@@ -54,7 +55,7 @@ def seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], datetime | 
         since = max(filter(None, (since, before)), default=None)
         relation = snapshot.stored(table, files)
         newest = f"max({time}) FILTER (epoch_us({time}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX})"
-        columns = f"device, {name or literal(table)} AS name, {newest} AS last, ({count})::BIGINT AS rows"
+        columns = f"device, {name or literal(table)} AS name, epoch({newest}) AS last, ({count})::BIGINT AS rows"
         try:
             rows = by_file(relation, snapshot.files(table), columns, "true", (), _LIMITS)
         except QueryTooLargeError:
@@ -62,7 +63,9 @@ def seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], datetime | 
         merged = rows.group_by(["device", "name"]).aggregate([("last", "max"), ("rows", "sum")])
         merged = merged.sort_by([("device", "ascending"), ("name", "ascending")])
         for device, reading, last, added in zip(*(column.to_pylist() for column in merged.columns), strict=True):
-            one = found.setdefault(device or "", SeenDevice(device or ""))
+            if (one := found.get(device or "")) is None:
+                found[device or ""] = SeenDevice(device or "", last, added, [reading or ""])
+                continue
             one.last_at = max(filter(None, (one.last_at, last)), default=None)
             one.rows += added
             one.readings.append(reading or "")

@@ -50,7 +50,7 @@ def _run(arguments: argparse.Namespace) -> int:
     from lake.cli.quick_start import quick_start
 
     with quick_start():
-        devices, since = device_list(arguments.dir)
+        devices, since = device_list(arguments.dir, None if arguments.json else DEVICES_SHOWN)
     if arguments.json:
         print_json(devices)
         return 0

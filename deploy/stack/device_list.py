@@ -13,29 +13,31 @@ from .status_files import lake_of, look
 __all__ = ["device_list"]
 
 
-def device_list(directory: Path) -> tuple[list[dict[str, Any]], datetime | None]:
+def device_list(directory: Path, shown: int | None = None) -> tuple[list[dict[str, Any]], datetime | None]:
     """Each device with `seen_at` (Unix seconds), `rows`, `readings` and `trouble`: silent ones first, then those with a
-    trouble, the others as they were seen last; and from when on rows were counted, None: all. StopError: no stack."""
+    trouble, the others as they were seen last; and from when on rows were counted, None: all. StopError: no stack.
+    What the `register` says comes with the first `shown`, or with all."""
     import lake
     from lake.layout import IDENTITY
     from lake.pandas_later import pandas_later
-    from lake.register import ALL, Entry, known_devices, registered
+    from lake.register import ALL, known_devices, registered, registered_names
     from lake.seen_devices import SeenDevice, seen_devices
 
     now = look(directory, dict)
     heard = {one["device"]: one for one in observe(now, None)["devices"]["devices"]}
     place = lake_of(directory, now)
     landed: dict[str, SeenDevice] = {}
-    entries: dict[str, Entry] = {}
-    since = None
+    names, since, snapshot = set[str](), None, None
     if "://" in place or (Path(place) / IDENTITY).exists():
         pandas_later()
         snapshot = lake.open(place).snapshot()
-        (landed, since), entries = seen_devices(snapshot), registered(snapshot)
-    found, known = list[dict[str, Any]](), known_devices(entries)
-    for name in sorted({*heard, *landed, *entries} - {"", ALL}):
+        (landed, since), names = seen_devices(snapshot), registered_names(snapshot)
+    found = list[dict[str, Any]]()
+    for name in sorted([*landed, *names.union(heard).difference(landed)]):
+        if name in ("", ALL):
+            continue
         live, stored = heard.get(name), landed.get(name)
-        last = None if stored is None or stored.last_at is None else stored.last_at.timestamp()
+        last = None if stored is None else stored.last_at
         found.append(
             {
                 "device": name,
@@ -44,10 +46,14 @@ def device_list(directory: Path) -> tuple[list[dict[str, Any]], datetime | None]
                 "readings": [] if stored is None else stored.readings,
                 "silent": live is not None and live["silent"],
                 "trouble": "" if live is None else _trouble(live),
-                **({"register": known(name)} if known(name) else {}),
             }
         )
     found.sort(key=lambda one: (not one["silent"], not one["trouble"], -(one["seen_at"] or 0)))
+    if snapshot is not None:
+        known = known_devices(registered(snapshot, None if shown is None else [one["device"] for one in found[:shown]]))
+        for one in found[:shown]:
+            if values := known(one["device"]):
+                one["register"] = values
     return found, since
 
 
