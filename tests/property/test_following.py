@@ -136,3 +136,16 @@ def test_two_processes_of_a_job(tmp_path: Path) -> None:
                     follower.look()
     with lake.open(tmp_path / "lake") as opened:
         assert sorted(map(result, opened.query("FROM changes").dicts())) == expected(job, rows)
+
+
+def test_a_late_row_at_the_very_time_of_a_kept_state(tmp_path):
+    """That state lacks it, so the one before counts."""
+    job, origin = made_job(), {"device": "a", "epoch": 1, "row": 0, "name": "t"}
+    times = [FIRST + timedelta(minutes=minutes) for minutes in (0, 2, 4, 2)]
+    rows = [{"ts": ts, "seq": seq, "value": float(seq), **origin} for seq, ts in enumerate(times, 1)]
+    with open_commits(tmp_path, create=True) as here:
+        follower = Follower(here, job, SystemClock())
+        for part in (rows[:3], rows[3:]):
+            here.write({"readings": table_of(part)})
+            follower.look()
+        assert sorted(map(result, here.snapshot().query("FROM changes").dicts())) == expected(job, rows)

@@ -202,13 +202,14 @@ class Watched:
         self.rules = Rules(file)
         self.sites = sites or {}
         self.silences = Silences()
+        self.not_listed = 0
 
     def look(self, at: float, bridge: str = "running", **seen: float) -> list[tuple[str, bool]]:
         """Device or site, and whether it is over."""
         devices = [{"device": name, "seen_at": seen_at, "ended": False} for name, seen_at in seen.items()]
         document = {
             "at": at, "processes": [{"name": "bridge", "state": bridge}], "bridges": [],
-            "devices": {"devices": devices, "known": len(devices)},
+            "devices": {"devices": devices, "known": len(devices) + self.not_listed},
         }  # fmt: skip
         found = self.silences.look(
             document, self.rules.alarms.values(), lambda name: {"site": self.sites.get(name, "")}, self.sites
@@ -228,6 +229,14 @@ class TestSilence:
         assert watched.look(2400, "down", pump=990) == [("pump", False)]
         assert watched.look(2500, pump=2499) == [("pump", True)]
         assert watched.look(2510, pump=2509) == []
+
+    def test_who_is_not_listed_may_be_heard(self, tmp_path: Path) -> None:
+        """A registered device is missed only where the status has all that are heard."""
+        watched = Watched(tmp_path, {"pump": ""})
+        watched.not_listed = 1
+        assert watched.look(1000) == watched.look(2000) == []
+        watched.not_listed = 0
+        assert watched.look(2001) == [("pump", False)]
 
     def test_one_of_a_site(self, tmp_path: Path) -> None:
         """When another one there is heard after it was due."""

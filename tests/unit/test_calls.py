@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import itertools
 import random
+import time
 from collections import Counter
 
 import pytest
 from msgspec.structs import replace
 
 from deploy.broker.mqtt_access import Access, rules
+from deploy.gateway.devices import Heard
 from deploy.gateway.gateway_settings import GatewaySettings
 from deploy.gateway.health import Health
 from deploy.gateway.process import run
+from deploy.gateway.router import Router, Wish
 from deploy.gateway.rules import LOCAL, Rule, read_rules, rule_for
 from edge_agent.agent_settings import AgentSettings, takes_calls
 from edge_agent.calls.desk import WAITING_MAX, Desk, Served
@@ -19,6 +25,7 @@ from edge_agent.calls.support import Support
 from edgewater.errors import SettingsError
 from edgewater.protocol import calls
 from edgewater.protocol.balancing import CALL_STRATEGIES, Endpoint, chooser
+from edgewater.protocol.calls import Call, Offer
 
 
 @pytest.mark.parametrize("strategy", CALL_STRATEGIES)
@@ -124,3 +131,58 @@ def test_a_bundle_has_no_secret_of_the_settings_or_the_environment(monkeypatch) 
     body = Support(settings, lambda: {"last_error": "hunter4 is wrong"}).answer(calls.Call("@support")).body
     assert b"hunter" not in body
     assert b"@two" in body
+
+
+class Scripted:
+    """Three devices that are there; whoever is called ends with the next of `ends`."""
+
+    connected = True
+
+    def __init__(self, *ends):
+        self.ends, self.heard, self.called = itertools.cycle(ends), {}, []
+
+    def ask_all(self, function):
+        for name in "abc":
+            self.heard[name] = Heard(Offer(time.monotonic(), "0", 0, 1, [function]), time.monotonic(), 0)
+            self.offered(name, self.heard[name].offer)
+
+    async def reached(self, device, _until_s):
+        return self.heard[device]
+
+    @contextlib.contextmanager
+    def calling(self, device, _heard, call, _deadline_s):
+        self.called.append(device)
+        reply = asyncio.Future()
+        reply.set_result(calls.json_reply(call.id, None, *next(self.ends)))
+        yield reply
+
+    def outcomes(self, count, **rule):
+        async def all_of_them():
+            router = Router(self, lambda _: None)
+            return [await router.call(Wish(Call("f"), Rule(**rule), time.monotonic() + 60)) for _ in range(count)]
+
+        return [reply.outcome for reply in asyncio.run(all_of_them())]
+
+
+@pytest.mark.parametrize(
+    ("safe", "ends", "tries", "outcome"),
+    [
+        (False, [(502, "unknown"), (200, "done")], 1, "unknown"),
+        (False, [(429, "refused"), (200, "done")], 2, "done"),
+        (True, [(502, "unknown"), (200, "done")], 2, "done"),
+        (True, [(502, "unknown"), (429, "refused"), (429, "refused")], 3, "unknown"),
+    ],
+)
+def test_what_is_tried_again(safe, ends, tries, outcome):
+    """What may have run only where it is safe; and it is never said not to have run."""
+    devices = Scripted(*ends)
+    assert devices.outcomes(1, safe=safe) == [outcome]
+    assert len(devices.called) == len({*devices.called}) == tries
+
+
+def test_retries_have_a_budget_and_keep_to_the_devices_of_their_rule():
+    """A function that fails everywhere gets a fifth more calls, not twice as many."""
+    devices = Scripted((500, "done"))
+    devices.outcomes(100, safe=True, devices=("a", "b"))
+    assert 120 <= len(devices.called) <= 130
+    assert {*devices.called} == {"a", "b"}
