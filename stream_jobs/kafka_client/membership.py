@@ -194,7 +194,7 @@ class Member:
                 # There is nothing to read. And each turn of that spinning leaves an error, with all its frames, at a
                 # fetch that is under way: 100 MB in 15 s.
                 consumer.pause(*consumer.assignment())
-                if self.state == "joined":
+                if not _goes_on_joining(consumer) and self.state == "joined":
                     # Heartbeats go on by themselves, and only they tell of a rebalance.
                     self._stopping.wait(min(_REST_S, settings.session_timeout_s / 10))
                 if time.monotonic() >= check_at_s:
@@ -232,6 +232,17 @@ class Member:
                 admin.remove_group_members(settings.group, [MemberToRemove(group_instance_id=settings.name)])
         except (RetryError, StopError) as error:
             _log.warning("%s; its share is given to others when its session is over", error)
+
+
+def _goes_on_joining(consumer: Any) -> bool:
+    """Whether a poll has ended in the middle of a join; the next one, which must come at once, then goes on with it.
+
+    kafka-python (3.0.12) begins anew where a join has ended between two polls. And it leaves one unfinished for ever,
+    without heartbeats, whose reason was a change of the topic: the leader's own assignment takes that reason away."""
+    coordinator = consumer._coordinator  # noqa: SLF001 - there is no public way
+    if coordinator.rejoining:
+        coordinator.request_rejoin()
+    return bool(coordinator.rejoining)
 
 
 class _Quiet:

@@ -12,6 +12,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from kafka.coordinator.base import BaseCoordinator
 
 from edgewater.errors import RetryError
 from edgewater.protocol.tables import first_table
@@ -23,10 +24,12 @@ from stream_jobs.kafka_client import (
     Member,
     MemberSettings,
     ensure_topics,
+    membership,
 )
+from stream_jobs.kafka_client.kafka_python import connected
 from tests.kit.ports import free_port
 from tests.kit.services import EmbeddedLog, Kafka
-from tests.kit.wait import until
+from tests.kit.wait import PATIENCE, until
 
 pytestmark = pytest.mark.long
 
@@ -212,3 +215,37 @@ def test_a_member_whose_log_stands_still_waits_quietly(embedded_log: EmbeddedLog
     finally:
         embedded_log.process.signal(signal.SIGCONT)
         member.close()
+
+
+def test_a_join_that_takes_longer_than_a_poll_is_finished(embedded_log: EmbeddedLog, monkeypatch) -> None:
+    """Both when another member comes, and when the leader learns late of the topic's partitions."""
+    ensure_topics(embedded_log.bootstrap_servers, 1)
+    consumers = []
+
+    def noted(make, **configs):
+        client = connected(make, **configs)
+        consumers.append(client)
+        return client
+
+    def member(name):
+        settings = MemberSettings(
+            bootstrap_servers=embedded_log.bootstrap_servers, client_id=name, group="slow", topic=LOG_SHARDS,
+            name=name, said=b"", session_timeout_s=4 * PATIENCE,
+        )  # fmt: skip
+        started = Member(settings, lambda members: dict.fromkeys(members, b"%d" % len(members)), lambda: None)
+        started.start()
+        return closing(started)
+
+    async def slow_join(coordinator, join=BaseCoordinator._do_join_and_sync_async):
+        assignment = await join(coordinator)
+        await coordinator._manager._net.sleep(0.15)
+        return assignment
+
+    monkeypatch.setattr(membership, "connected", noted)
+    monkeypatch.setattr(BaseCoordinator, "_do_join_and_sync_async", slow_join)
+    with member("one") as one:
+        generation, _ = until(lambda: one.latest, 20, "the group")
+        consumers[0]._coordinator._assignment_snapshot = {}
+        until(lambda: one.latest[0] > generation, 10, "a generation that knows the partitions")
+        with member("two") as two:
+            until(lambda: one.latest == two.latest and one.latest[1] == b"2", 20, "a generation of both")

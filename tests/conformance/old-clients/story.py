@@ -64,8 +64,9 @@ def kafka_python(bootstrap: str, name: str) -> dict[str, Any]:
         )
         found: list[Any] = []
         until_s = time.monotonic() + STEP_S
+        # Long polls: 3.0.12 may never finish a join in the middle of which one has ended.
         while len(found) < count and time.monotonic() < until_s:
-            for records in consumer.poll(200, max_records=count - len(found)).values():
+            for records in consumer.poll(STEP_S * 1000, max_records=count - len(found)).values():
                 found += records
         position = OffsetAndMetadata(len(found) and found[-1].offset + 1, "", *extra)
         while True:
@@ -75,7 +76,7 @@ def kafka_python(bootstrap: str, name: str) -> dict[str, Any]:
             except RebalanceInProgressError:  # the member before may be in the group until its session ends
                 if time.monotonic() > until_s + 3 * STEP_S:
                     raise
-                consumer.poll(200)
+                consumer.poll(STEP_S * 1000)
         consumer.close()
         return [record.value for record in found]
 
