@@ -11,11 +11,12 @@ import pytest
 from tests.kit.called_fleet import Caller, fleet, gateway, port_of
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.required import requires
-from tests.kit.wait import until
+from tests.kit.wait import PATIENCE, until
 
 pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(200)]
 
-TIMEOUT_S, LATE_S = 2, 0.5
+TIMEOUT_S, LATE_S = 2 * PATIENCE, PATIENCE
+"""Callers and devices share one process, which a busy machine holds up. Together less than a trouble lasts."""
 RULES = f"""calls = [
   {{function = "safe", safe = true, timeout_s = {TIMEOUT_S}, strategy = "round-robin"}},
   {{function = "keyed", strategy = "hash", key = "k", timeout_s = {TIMEOUT_S}}},

@@ -14,7 +14,8 @@ CLOUD = ("amqtt", "aiokafka", "cryptography", "deltalake", "duckdb", "faust", "k
 """Libraries that a device must never load."""
 
 EDGES = {
-    "aiokafka": {"stream_jobs": 1},
+    # Faust's transport, and its compiled reader of records, which mappings use without loading Faust.
+    "aiokafka": {"stream_jobs": 2},
     # The broker, and a client's connection to it: both subclass amqtt's.
     "amqtt": {"deploy": 2},
     # The extra `ca`.
@@ -39,6 +40,7 @@ EDGES = {
 """Library -> room -> how many modules there may import it. A room that is not named may not at all."""
 
 NAMED = {
+    "aiokafka": {"stream_jobs/worker/faust_source.py", "stream_jobs/kafka_client/unpacking.py"},
     "amqtt": {"deploy/broker/embedded_broker.py", "deploy/broker/mqtt_connection.py"},
     "cryptography": {"deploy/certificates/x509.py"},
     "faust": {"stream_jobs/worker/faust_source.py"},

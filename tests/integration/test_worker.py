@@ -64,6 +64,8 @@ def test_killed_at_every_step_and_at_random(chain: Chain) -> None:
     with chain.worker() as worker:
         worker.ready()
         chain.expect_everything()
+        # It may be the last record of its partition, behind every reading.
+        until(lambda: len(chain.query("FROM dead_letters")) >= len(CRASH_POINTS) + 2, 20, "the last poison")
         letters = chain.query("SELECT payload, reason FROM dead_letters")
         assert {bytes(letter["payload"]) for letter in letters} == {poison}
         assert len(letters) == len(CRASH_POINTS) + 2
