@@ -6,8 +6,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 from collections import deque
 from collections.abc import Callable
 
@@ -16,6 +14,7 @@ import msgspec
 from edgewater import tracing
 from edgewater.protocol.wire import Kind
 from stream_jobs.kafka_client import Done
+from stream_jobs.wakeup import Wakeup
 
 from .log_clients import Connection
 from .partition_bridge import Ticket
@@ -37,17 +36,14 @@ class Answered(msgspec.Struct, frozen=True):
     connection: Connection
 
 
-class Window:
-    """Counts and a queue with a file descriptor to wait for."""
+class Window(Wakeup):
+    """Counts, and a queue whose answers wake the bridge."""
 
     def __init__(self, bytes_max: int, records_max: int) -> None:
+        super().__init__()
         self._bytes_max = bytes_max
         self._records_max = records_max
         self._answered: deque[tuple[Answered, int]] = deque()
-        self._reader, self._writer = os.pipe()
-        os.set_blocking(self._reader, False)
-        os.set_blocking(self._writer, False)
-        self._woken = False
         self.bytes = 0
         self.records = 0
 
@@ -60,10 +56,6 @@ class Window:
     def overfull(self) -> bool:
         """Whether it is a quarter over: what comes now is refused."""
         return 4 * self.bytes > 5 * self._bytes_max or 4 * self.records > 5 * self._records_max
-
-    def fileno(self) -> int:
-        """Readable when answers wait."""
-        return self._reader
 
     def started(
         self,
@@ -95,19 +87,9 @@ class Window:
         self.bytes -= size
         self.records -= 1
 
-    def wake(self) -> None:
-        """Make `fileno` readable; any thread or signal handler may call it."""
-        if not self._woken:
-            self._woken = True
-            with contextlib.suppress(OSError):
-                os.write(self._writer, b"\0")
-
     def take(self) -> list[Answered]:
         """The answers so far, in the order in which they came; they count no longer."""
-        with contextlib.suppress(BlockingIOError):
-            os.read(self._reader, 4096)
-        # Not before: a wake in between would be read away, and hold back all that follow it.
-        self._woken = False
+        self.clear()
         found: list[Answered] = []
         while self._answered:
             answered, size = self._answered.popleft()
@@ -115,8 +97,3 @@ class Window:
             self.records -= 1
             found.append(answered)
         return found
-
-    def close(self) -> None:
-        """Close the pipe; only when no producer is left to answer."""
-        os.close(self._reader)
-        os.close(self._writer)

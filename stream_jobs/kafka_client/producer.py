@@ -7,7 +7,6 @@ kafka-python does not.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Protocol
 
 from edgewater import limits
@@ -21,15 +20,12 @@ from .kafka_python import (
     mapped,
     named,
 )
+from .packing import Done, pack
 from .topic_setup import FRAME_BYTES
 
 __all__ = ["Done", "LogProducer", "Producer"]
 
 _PRODUCER_BATCH_BYTES = 512 * limits.KIB
-
-Done = Callable[[int, int, Exception | None], None]
-"""What happened to an append: (offset or -1, append time in ms or -1, None), or (-1, -1, error). Called in the
-producer's own thread; must return at once and raise nothing."""
 
 
 class Producer(Protocol):
@@ -90,6 +86,8 @@ class LogProducer:
 
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray, done: Done) -> None:
         """Append one record. Raises RetryError or StopError when it was not even queued; `done` is then not called."""
+        if pack(self._producer, (topic, partition), key, value, done):
+            return
         try:
             # The log stamps records itself (LogAppendTime); 0 shows where an answer came without that stamp.
             future = self._producer.send(topic, value=value, key=key, partition=partition, timestamp_ms=0)

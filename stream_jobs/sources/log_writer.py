@@ -13,9 +13,7 @@ offset does not follow the last one; one such look at a time.
 
 from __future__ import annotations
 
-import contextlib
 import logging
-import os
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -31,6 +29,7 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from stream_jobs.bridge.dead_letter_records import partition_for
 from stream_jobs.bridge.log_clients import client_of, producer_of
 from stream_jobs.kafka_client import Producer
+from stream_jobs.wakeup import Wakeup
 
 from .collector import Batch, Numbers
 from .mapping_settings import MappingSettings
@@ -86,8 +85,8 @@ class _Answer(NamedTuple):
     error: Exception | None
 
 
-class LogWriter:
-    """For the mapping's one thread; `fileno` is readable when answers wait."""
+class LogWriter(Wakeup):
+    """For the mapping's one thread, which answers wake."""
 
     def __init__(
         self,
@@ -101,6 +100,7 @@ class LogWriter:
         connect_producer: Callable[[MappingSettings], Producer] = producer_of,
         submit: Submit | None = None,
     ) -> None:
+        super().__init__()
         self._settings = settings
         self._numbers = numbers
         self._clock = clock
@@ -136,10 +136,6 @@ class LogWriter:
         """Entry -> its append under way."""
         self._flights = 0
         self._answers: deque[_Answer] = deque()
-        self._reader, self._writer = os.pipe()
-        os.set_blocking(self._reader, False)
-        os.set_blocking(self._writer, False)
-        self._woken = False
         self._retry_at_s = 0.0
         self._backoff = Backoff(*_RETRY_S)
         self.bytes = 0
@@ -160,17 +156,6 @@ class LogWriter:
     def log_id(self) -> str:
         """What the log's topic of batches was given when it was made: another log has another."""
         return self._topic_id
-
-    def fileno(self) -> int:
-        """Readable when answers wait, or `wake` was called."""
-        return self._reader
-
-    def wake(self) -> None:
-        """Make `fileno` readable; any thread or signal handler may call it."""
-        if not self._woken:
-            self._woken = True
-            with contextlib.suppress(OSError):
-                os.write(self._writer, b"\0")
 
     def put(self, entry: Entry) -> None:
         """Append it as soon as that is possible, after all that were put before."""
@@ -297,9 +282,7 @@ class LogWriter:
 
     def settle(self) -> None:
         """Take the log's answers: what is done, and what has to be appended again."""
-        self._woken = False
-        with contextlib.suppress(BlockingIOError):
-            os.read(self._reader, 4096)
+        self.clear()
         while self._answers:
             answer = self._answers.popleft()
             if self._flying.get(answer.number) != answer.flight:
@@ -414,5 +397,4 @@ class LogWriter:
         self.state = "closed"
         if self._pool is not None:
             self._pool.shutdown()
-        os.close(self._reader)
-        os.close(self._writer)
+        super().close()

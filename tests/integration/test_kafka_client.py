@@ -10,11 +10,12 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from kafka.coordinator.base import BaseCoordinator
 
-from edgewater.errors import RetryError
+from edgewater.errors import RetryError, StopError
 from edgewater.protocol.tables import first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from stream_jobs.kafka_client import (
@@ -116,6 +117,36 @@ def test_appends_are_answered_in_order_and_can_be_read(client: LogClient, produc
     assert [record.append_time_ms for record in records] == [time_ms for _, time_ms, _ in answers]
     assert answers[0][1] > 1_600_000_000_000
     assert [record.offset for record in client.read(LOG_BATCHES, 0, start + 7, start + 9)] == [start + 7, start + 8]
+
+
+def test_packed_records_are_answered_when_their_batch_is_split(bootstrap: str, client: LogClient) -> None:
+    """The topic takes less than a batch holds. One record is too large by itself, and fails alone."""
+    client._admin.create_topics({"narrow": {"num_partitions": 1, "configs": {"max.message.bytes": "3000"}}})
+    until(lambda: client.partition_count("narrow"), 10, "the topic")
+    values, answers = [b"%03d" % n * 100 for n in range(40)] + [bytes(4000)], {}
+    with closing(LogProducer(bootstrap, linger_s=0.2)) as producer:
+        until(lambda: producer.append_now("narrow", 0, None, b"first") == 0)
+        for value in values:
+            producer.append("narrow", 0, None, value, lambda *answer, value=value: answers.update({value: answer}))
+        until(lambda: len(answers) == len(values), 20, "an answer for each")
+    assert isinstance(answers.pop(values[-1])[2], StopError)
+    records = client.read("narrow", 0, 1, len(values))
+    assert answers == {record.value: (record.offset, answers[record.value][1], None) for record in records}
+
+
+def test_packed_records_fail_with_their_batch(embedded_log: EmbeddedLog) -> None:
+    """Each is told once; only the first went kafka-python's long way."""
+    ensure_topics(embedded_log.bootstrap_servers, 1)
+    answers = []
+    with closing(LogProducer(embedded_log.bootstrap_servers, linger_s=0.2)) as producer:
+        producer.append_now(LOG_BATCHES, 0, None, b"first")
+        embedded_log.kill()
+        with mock.patch.object(producer._producer, "send", wraps=producer._producer.send) as send:
+            for n in range(50):
+                producer.append(LOG_BATCHES, 0, None, b"value", lambda *answer, n=n: answers.append((n, *answer)))
+    until(lambda: len(answers) >= 50, 10, "an answer for each")
+    assert [(n, offset, type(error)) for n, offset, _, error in answers] == [(n, -1, RetryError) for n in range(50)]
+    assert send.call_count < 5
 
 
 def test_what_is_deleted_or_not_there_is_said(client: LogClient, producer: LogProducer) -> None:
