@@ -13,6 +13,7 @@ is printed when it ends. A failing one does not stop the rest, so that one run s
 from __future__ import annotations
 
 import os
+import re
 import resource
 import signal
 import subprocess
@@ -33,6 +34,8 @@ PATIENCE = "3"
 _PYTEST = (sys.executable, "-m", "pytest", "--color=no")
 _BY_FILE = ("--dist", "loadfile", "--no-loadscope-reorder")
 """A file stays on one worker; they are taken in the order that tests/conftest.py gives them."""
+_WHY = re.compile(r"^(?:_{3,} |E  |> |repeat with|\S+\.py:\d+: ).*", re.MULTILINE)
+_WHY_LINES_MAX = 30
 KILLS_VARIABLE = "CHAOS_KILLS"
 """The folder with the names of the crash points at which a process has killed itself, in whatever suite."""
 ALL_KILLS_VARIABLE = "CHAOS_ALL_KILLS"
@@ -135,6 +138,7 @@ class Run:
         self.suite = suite
         self.passed = False
         self.minutes = self.processor = 0.0
+        self.output = ""
         self._path = path
         self._start_s = time.monotonic()
         with path.open("wb") as output:
@@ -156,7 +160,8 @@ class Run:
         self.processor = _processor_minutes() - before
         self.passed = self._process.returncode == 0 and not late
         print(f"\n===== {self.suite.name}: {' '.join(self.suite.command)}")
-        print(self._path.read_text("utf-8", "replace"))
+        self.output = self._path.read_text("utf-8", "replace")
+        print(self.output)
         if late:
             print(f"===== {self.suite.name}: ended after {self.suite.minutes_max} minutes")
         sys.stdout.flush()
@@ -202,6 +207,10 @@ def main(names: list[str]) -> int:
     with tempfile.TemporaryDirectory(prefix="edgewater-suites-") as folder:
         runs = run_all(chosen, Path(folder))
     total = (time.monotonic() - start_s) / 60
+    # Once more, for who sees only the end.
+    for run in runs:
+        for line in [] if run.passed else _WHY.findall(run.output)[:_WHY_LINES_MAX]:
+            print(f"{run.suite.name}: {line[:300]}")
     print(f"\n{'suite':<35} {'minutes':>7} {'processor':>9}")
     for run in sorted(runs, key=lambda run: SUITES.index(run.suite)):
         print(f"{run.suite.name:<35} {run.minutes:7.2f} {run.processor:9.2f}{'' if run.passed else '   FAILED'}")
