@@ -49,7 +49,8 @@ EARLIER_MAX = 8
 OF_ROW = "row_ts"
 """The column of a result that has the time of the row that it was given for."""
 _PLACE = ("device", "epoch", "seq", "row")
-_SCALARS = frozenset({type(None), bool, int, float, datetime})
+_PLAIN = frozenset({type(None), bool, int, float, str, bytes})
+_SCALARS = _PLAIN | {datetime}
 _EARLIER_S = 60.0
 _UNITS = {
     "ms": 0.001, "s": 1, "sec": 1, "second": 1, "m": 60, "min": 60, "minute": 60, "h": 3600, "hour": 3600,
@@ -166,7 +167,7 @@ class Memory:
         before = _copied(entry.state)
         try:
             results = self._results(row, watched(self.step.function, row, entry.state))
-            self._check(entry.state)
+            entry.state = self._as_stored(entry.state)
         except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's function may raise anything
             entry.state = before
             found.failures.append((row, _told(self.step, error)))
@@ -222,13 +223,18 @@ class Memory:
             found[table] = [{**own, **each, OF_ROW: row["ts"]} for each in several]
         return found
 
-    def _check(self, state: dict[str, Any]) -> None:
+    def _as_stored(self, state: dict[str, Any]) -> dict[str, Any]:
+        """As it would be after a restart, so that no result depends on one: tuples are lists. RejectError."""
         if state.keys() != self.step.state.keys():
             other = min(state.keys() ^ self.step.state.keys())
             raise RejectError(f"state has no field {quoted(other)}; it declares {', '.join(self.step.state)}")
-        size = len(msgspec.msgpack.encode(state))
-        if size > STATE_BYTES_MAX:
-            raise LimitError("bytes of a key's state", size, STATE_BYTES_MAX, "remember less: a sum, not the rows")
+        stored = msgspec.msgpack.encode(state)
+        if len(stored) > STATE_BYTES_MAX:
+            raise LimitError(
+                "bytes of a key's state", len(stored), STATE_BYTES_MAX, "remember less: a sum, not the rows"
+            )
+        is_flat = _PLAIN.issuperset(map(type, state.values())) or _check_values(state)
+        return state if is_flat else msgspec.msgpack.decode(stored)
 
     # Kept in the lake
 
@@ -251,6 +257,25 @@ class Memory:
 
 def _entry_name(key: Key) -> str:
     return f"key {msgspec.json.encode(key).decode()}"
+
+
+def _check_values(state: Mapping[str, Any]) -> bool:
+    """Whether nothing in it is nested. RejectError: something would come back from the lake as something else."""
+    is_flat = True
+    for name, value in state.items():
+        left = [value]
+        while left:
+            one = left.pop()
+            if isinstance(one, (list, tuple, dict)):
+                left += [*one, *one.values()] if isinstance(one, dict) else one
+                is_flat = False
+            elif type(one) not in _SCALARS or (type(one) is datetime and one.tzinfo is None):
+                kind = "time without a zone" if type(one) is datetime else type(one).__name__
+                raise RejectError(
+                    f"state[{name!r}] has a {kind}, which cannot be remembered; use numbers, text, times with a zone, "
+                    "lists and dicts"
+                )
+    return is_flat
 
 
 def _copied(state: Mapping[str, Any]) -> dict[str, Any]:

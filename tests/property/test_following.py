@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -33,6 +34,8 @@ def made_job() -> Job:
         state["rows"] += 1
         if row["value"] == 13:
             raise ValueError("13")
+        if row["value"] is None:
+            return None
         last, state["last"] = state["last"], row["value"]
         found = [] if last is None else [{"by": row["value"] - last, "number": state["rows"]}]
         return found * (2 if state["rows"] % 3 == 0 else 1)
@@ -41,7 +44,8 @@ def made_job() -> Job:
 
 
 def rows_of(chance: random.Random, count: int) -> list[dict[str, Any]]:
-    """Readings of three devices, each in the order of its seqs; their times are about in that order, with ties."""
+    """Readings of three devices, each in the order of its seqs; their times are about in that order, with ties.
+    Some have no name, no value, or NaN."""
     seqs = dict.fromkeys("abc", 0)
     rows = []
     for number in range(count):
@@ -51,14 +55,15 @@ def rows_of(chance: random.Random, count: int) -> list[dict[str, Any]]:
         rows += [
             {
                 "ts": FIRST + timedelta(seconds=10 * number - late_s), "device": device, "epoch": 1,
-                "seq": seqs[device], "row": row, "name": chance.choice("tu"), "value": float(chance.randrange(9, 15)),
+                "seq": seqs[device], "row": row, "name": chance.choice(("t", "t", "u", "u", None)),
+                "value": chance.choice((9.0, 10.0, 11.0, 12.0, 13.0, 14.0, 15.0, 16.0, math.nan, None)),
             }
             for row in range(chance.randrange(1, 4))
         ]  # fmt: skip
     return rows
 
 
-def expected(job: Job, rows: list[dict[str, Any]]) -> list[tuple[Any, ...]]:
+def expected(job: Job, rows: list[dict[str, Any]]) -> list[str]:
     """By the model."""
     (step,) = job.keyed
     states, found = {}, []
@@ -71,9 +76,9 @@ def expected(job: Job, rows: list[dict[str, Any]]) -> list[tuple[Any, ...]]:
     return sorted(map(result, found))
 
 
-def result(row: dict[str, Any]) -> tuple[Any, ...]:
-    """What tells a result."""
-    return tuple(row[name] for name in ("ts", "device", "name", "by", "number", OF_ROW))
+def result(row: dict[str, Any]) -> str:
+    """What tells a result; as text, in which NaN equals itself."""
+    return " ".join(str(row.get(name)) for name in ("ts", "device", "name", "by", "number", OF_ROW))
 
 
 def table_of(rows: list[dict[str, Any]]) -> pa.Table:
@@ -82,10 +87,10 @@ def table_of(rows: list[dict[str, Any]]) -> pa.Table:
 
 
 def parts(chance: random.Random, rows: list[dict[str, Any]]) -> Iterator[pa.Table]:
-    """`rows` in transactions of some batches each; a batch comes as a whole."""
+    """`rows` in transactions of some batches each, or none; a batch comes as a whole."""
     at = 0
     while at < len(rows):
-        after = min(len(rows), at + chance.randrange(1, 12))
+        after = min(len(rows), at + chance.randrange(12))
         while after < len(rows) and rows[after]["row"]:
             after += 1
         yield table_of(rows[at:after])

@@ -85,6 +85,10 @@ class TestResults:
             (lambda row, state: 3, "return a dict column -> value"),
             (lambda row, state: state.update(lsat=1), "no field 'lsat'; it declares last"),
             (lambda row, state: state.update(last="x" * 70_000), "bytes of a key's state"),
+            (lambda row, state: state.update(last={1.5}), "state['last'] has a set, which cannot be remembered"),
+            (lambda row, state: state.update(last=[{"for": row["ts"] - FIRST}]), "has a timedelta"),
+            (lambda row, state: state.update(last={FIRST.date(): 1}), "has a date"),
+            (lambda row, state: state.update(last=FIRST.replace(tzinfo=None)), "has a time without a zone"),
         ],
     )
     def test_a_row_for_which_it_fails(self, function: Any, why: str) -> None:
@@ -139,6 +143,14 @@ class TestMemory:
         assert since is not None
         assert timedelta(0) < late["ts"] - since < timedelta(hours=2)
         assert memory.entries["d",].state == {"last": round((since - FIRST).total_seconds() / 60) + 1}
+
+    def test_it_is_the_same_with_and_without_a_restart(self) -> None:
+        """A tuple is a list in both."""
+        step = job(lambda row, state: state.update(last={"at": (row["ts"], row["value"]), 7: b"x"})).keyed[0]
+        memory, restarted = Memory(step), Memory(step)
+        memory.feed(rows(1), Found())
+        restarted.restore(("d",), memory.kept(("d",)))
+        assert memory.entries["d",].state == restarted.entries["d",].state == {"last": {"at": [FIRST, 1], 7: b"x"}}
 
     def test_a_changed_step_goes_on(self) -> None:
         """New fields begin as declared, others go."""
