@@ -4,7 +4,9 @@
     python benchmarks/job_memory.py --quick
 
 Each of 1,000 devices has so many readings that there are as many keys. Beside the step stand a plain loop that calls
-the same function, and a query of minutes' means over the same rows.
+the same function, and a query of minutes' means over the same rows. Then those means with `stored=True`, of ten times
+as many rows: computed at first, corrected for a late row, and read, beside the same query asked anew. Last, what a
+further job of each kind adds to the memory of `edgewater up`: what its process shares with no other.
 
 **Delivery**: exits 1 when a key has not remembered its rows. **Bounds**: 2 GB of memory.
 """
@@ -16,22 +18,36 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pyarrow as pa
+import pyarrow.compute as pc
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import median, row
 from edgewater import Job
-from edgewater.clock import SystemClock
+from edgewater.clock import ManualClock, SystemClock
+from edgewater.status import read_status
 from lake.commits import open_commits
 from stream_jobs.following.follower import Follower
+from stream_jobs.following.stored_windows import SPAN_ROWS
+from tests.kit.running_stack import Running
+from tests.kit.wait import until
 
 DEVICES = 1000
 CHANGES = 7
-MEANS = "SELECT device, time_bucket(INTERVAL '1 min', ts), avg(value) FROM readings GROUP BY ALL"
+MEANS = "SELECT device, time_bucket(INTERVAL '1 min', ts) AS start, avg(value) AS mean FROM readings GROUP BY ALL"
+FURTHER = {
+    "query": f'job.sql("query", "{MEANS}")',
+    "stored": f'job.sql("stored", "{MEANS}", stored=True)',
+    "keyed": 'job.step(stream="readings", table="keyed", key="device")(lambda row, state: {"value": row["value"]})',
+    "step": 'job.step(stream="readings", table="step")(lambda rows: rows)',
+}
 job = Job("counts")
 
 
@@ -79,6 +95,51 @@ def measured(keys: int) -> bool:
         return follower.results == DEVICES and follower.fields()["keys"] == keys
 
 
+def stored(rows: int) -> bool:
+    """Print a row; whether the table is what its query gives. Each device has a reading a second."""
+    means, clock = Job("means"), ManualClock()
+    means.sql("means", MEANS, stored=True)
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, open_commits(name, create=True) as lake:
+        second, turns = readings(DEVICES, 1), rows // DEVICES
+        for first in range(0, turns, 1000):
+            times = (pc.add(second["ts"], timedelta(seconds=n)) for n in range(first, min(turns, first + 1000)))
+            lake.write({"readings": pa.concat_tables(second.set_column(0, "ts", ts) for ts in times)})
+        follower = Follower(lake, means, clock, lambda _: datetime.now(UTC))
+        first_s = seconds(lambda: [follower.look() for _ in range(rows // SPAN_ROWS + 1)])
+        lake.write({"readings": readings(1, 2).set_column(3, "value", [[99.0]])})
+        clock.advance(60)
+        late_s, ask = seconds(follower.look), lake.snapshot().query
+        print(
+            row(
+                rows,
+                rows / first_s,
+                late_s * 1000,
+                *(seconds(partial(ask, sql)) * 1000 for sql in ("FROM means", MEANS)),
+            )
+        )
+        return not len(ask(f"({MEANS} EXCEPT ALL FROM means) UNION ALL (FROM means EXCEPT ALL {MEANS})"))
+
+
+def further_jobs() -> None:
+    """Print a row, once each job has results."""
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
+        folder = Path(name)
+        (folder / "boiler.py").write_text('from edgewater import every\n@every(1)\ndef boiler(): return {"t": 1.5}')
+        for kind, line in FURTHER.items():
+            (folder / f"{kind}.py").write_text(f'from edgewater import Job\njob = Job("{kind}")\n{line}')
+        up = Running(folder / "data", *map(str, folder.glob("*.py")), "--mqtt-port", "0").start()
+
+        def status(kind: str) -> dict[str, Any]:
+            return read_status(up.directory / "run", f"worker-{kind}") or {}
+
+        try:
+            until(lambda: all(status(kind).get("rows_landed") for kind in FURTHER if kind != "query"), 120, "results")
+            own_mb = [psutil.Process(status(kind)["pid"]).memory_full_info().uss / 1e6 for kind in FURTHER]
+        finally:
+            up.interrupt()
+    print("\n" + row("a further job", *FURTHER), row(*["---"] * 5), row("MB", *own_mb), sep="\n")
+
+
 def main() -> int:
     """A row for each number of keys."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -87,7 +148,15 @@ def main() -> int:
     arguments = parser.parse_args()
     print(row("keys", "step, rows/s", "plain loop", "query, rows a CPU-s", "1,000 keys stored, ms", "after a kill, s"))
     print(row(*["---"] * 6))
-    right = all(measured(keys) for keys in ([2000] if arguments.quick else arguments.keys))
+    sizes = [2000] if arguments.quick else arguments.keys
+    right = all(measured(keys) for keys in sizes)
+    print("\n" + row("rows", "stored at first, rows/s", "a late row, ms", "read, ms", "asked anew, ms"))
+    print(row(*["---"] * 5))
+    if not all(stored(10 * keys) for keys in sizes):
+        print("WRONG: a stored table is not what its query gives")
+        return 1
+    if not arguments.quick:
+        further_jobs()
     print("\neach key has remembered its rows" if right else "WRONG: a key has not remembered its rows")
     return 0 if right else 1
 
