@@ -117,10 +117,14 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
 
     async def seek_all(self, positions: Mapping[int, int]) -> None:
         """Read on at these offsets; those of partitions lost meanwhile are passed over."""
-        assigned = {tp.partition: tp for tp in self.assignment() if tp.topic == LOG_BATCHES}
-        for number, offset in positions.items():
-            if number in assigned:
-                await self._seek(assigned[number], offset)
+
+        async def seek() -> None:
+            for tp in self.assignment():
+                if tp.topic == LOG_BATCHES and tp.partition in positions:
+                    await self._seek(tp, positions[tp.partition])
+
+        # Faust would seek in this thread, and take from aiokafka's what that is just handing out: a KeyError there.
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(seek(), self._thread.thread_loop))
 
     async def force_commit(self, *_: Any, **__: Any) -> bool:
         """Tell the group how far the lake is."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from aiokafka import AIOKafkaConsumer
 
 from edgewater.clock import Clock
 from edgewater.errors import RetryError, StopError
@@ -50,9 +52,12 @@ def log(tmp_path: Path) -> Iterator[EmbeddedLog]:
 
 
 @pytest.mark.long
-def test_membership_outlives_a_lake_that_cannot(log: EmbeddedLog) -> None:
+def test_membership_outlives_a_lake_that_cannot(log: EmbeddedLog, monkeypatch: pytest.MonkeyPatch) -> None:
     """While the lake is stopped for several session timeouts the buffer stays bounded, nothing more is consumed, and
-    the worker keeps its partition without a rebalance; then everything lands once."""
+    the worker keeps its partition without a rebalance; then everything lands once. aiokafka, which has no locks, is
+    told where to read in its own thread."""
+    seek, seeking = AIOKafkaConsumer.seek, set()
+    monkeypatch.setattr(AIOKafkaConsumer, "seek", lambda *what: (seeking.add(threading.current_thread()), seek(*what)))
     lake = _StoppedLake()
     reports: list[Mapping[str, Any]] = []
     settings = WorkerSettings(
@@ -97,6 +102,8 @@ def test_membership_outlives_a_lake_that_cannot(log: EmbeddedLog) -> None:
     assert lake.row_count("readings") == 200_000
     assert {seq for part in lake.tables["readings"] for seq in part["seq"].unique().to_pylist()} == set(range(1, 201))
     assert reports[-1]["alarms"] == []
+    assert seeking
+    assert threading.current_thread() not in seeking
 
 
 def test_a_damaged_lake_ends_the_worker(log: EmbeddedLog) -> None:
