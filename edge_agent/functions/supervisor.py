@@ -15,6 +15,7 @@ from the main thread.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import selectors
 import socket
@@ -124,10 +125,9 @@ class Supervisor:
 
     def wake(self) -> None:
         """Make `poll` return. May be called from any thread, and from a signal handler."""
-        try:
+        # Full: it returns anyway. Closed: the sender outlives the functions, and may still hear from the broker.
+        with contextlib.suppress(OSError):
             self._wake_send.send(b"\0")
-        except BlockingIOError:
-            return
 
     @property
     def wake_descriptor(self) -> int:

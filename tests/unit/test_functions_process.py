@@ -532,6 +532,13 @@ class TestMessages:
 
 
 class TestUnloadable:
+    def test_the_broker_may_answer_after_the_end(self) -> None:
+        """The agent still says what is wrong with the file, and not that it has a fault itself."""
+        found = supervisor([], lambda *_: None)
+        found.close()
+        found.subscribed("a", "")
+        assert found.wake_descriptor == -1
+
     def test_none_of_all(self, supervised: Any) -> None:
         """When every source fails at its first start, all causes are told with file and line."""
         found, _ = supervised("1 / 0\n", "import os\nos._exit(7)\n")
