@@ -132,11 +132,13 @@ class FollowedPartition:
         return not answered.connection == self._last_connection == self._log.in_use or answered.append_time_ms < 0
 
     def _settle_marker(self, bridge: PartitionBridge, answered: Answered, ticket: Ticket) -> None:
-        """What a marker did is only known by reading it, with all that came before."""
+        """What a marker did is only known by reading it, with all that came before. Markers come by the dozen:
+        all that are answered are read at once."""
         header = ticket.header
-        if answered.error is None and not 0 <= answered.offset < bridge.dedup.next_offset:
+        if answered.error is None:
             crash_point(f"bridge.move.{header.kind.name.lower()}.after")
-            self.read_back(END if answered.offset < 0 else answered.offset + 1)
+            if not 0 <= answered.offset < bridge.dedup.next_offset:
+                self.read_back(END if answered.offset < 0 else self._latest() + 1)
         self._moves.settled(header.shard)
 
     def _settle_dead_letter(self, bridge: PartitionBridge, answered: Answered) -> None:
