@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any
 
 from .pythons import become
+from .wait import PATIENCE
 
 __all__ = ["Forked", "run", "run_bytes"]
 
@@ -131,7 +132,7 @@ def run_bytes(
             own_group=True,
         )
         try:
-            status = process.wait(timeout)
+            status = process.wait(timeout * PATIENCE)
         finally:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)

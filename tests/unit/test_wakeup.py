@@ -8,10 +8,12 @@ from stream_jobs.wakeup import Wakeup
 
 
 def readable(wakeup):
+    """Without waiting."""
     return bool(select.select([wakeup], [], [], 0)[0])
 
 
 def test_a_wake_while_it_is_cleared_holds_back_no_later_one(monkeypatch):
+    """That one itself may be read away: the loop looks after it has cleared."""
     with closing(Wakeup()) as wakeup:
         wakeup.wake()
         assert readable(wakeup)
