@@ -7,6 +7,8 @@ item has at most ITEM_BYTES_MAX.
 from __future__ import annotations
 
 from array import array
+from collections.abc import Iterable
+from itertools import chain
 from typing import Any
 
 from edgewater import limits
@@ -14,7 +16,7 @@ from edgewater.protocol.columns import Column, column_of, dictionary, floats, ti
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import encode_columns
 
-from .decode import ITEM_BYTES_MAX, READINGS_MAX, Item
+from .decode import ITEM_BYTES_MAX, READINGS_MAX, Alike, Item
 from .rules import READINGS_TEXT, Mapping
 
 __all__ = ["Rows"]
@@ -71,6 +73,22 @@ class Rows:
             self._rows.append(item.row)
         return len(times) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
 
+    def add_alike(self, alike: Alike, rows_max: int) -> bool:
+        """As `add` for each item of a shared batch, unless that would fill it."""
+        count, width = len(alike.devices), len(alike.readings)
+        new = [device for device in dict.fromkeys(alike.devices) if device not in self._devices]
+        size, device_bytes = self.bytes + count * alike.bytes, self._device_bytes + sum(map(len, new))
+        if len(self) + count * width >= rows_max or size + device_bytes >= _FULL_BYTES:
+            return False
+        self.bytes, self._device_bytes = size, device_bytes
+        self._devices.update((device, code) for code, device in enumerate(new, len(self._devices)))
+        devices = [self._devices[device] for device in alike.devices]
+        self._device_codes += _interleaved([devices] * width)
+        self._times.extend(_interleaved([alike.times_us] * width))
+        self._codes += [self._names.setdefault(name, len(self._names)) for name in alike.readings] * count
+        self._values.extend(_interleaved([*alike.readings.values()]))
+        return True
+
     def body(self) -> bytes:
         """The body of the batch."""
         columns: list[Column] = [timestamps("ts", self._times)]
@@ -87,3 +105,7 @@ class Rows:
         if self.shared:
             columns.append(dictionary(DEVICE, self._device_codes, tuple(self._devices)))
         return encode_columns(columns)
+
+
+def _interleaved(columns: list[list[Any]]) -> Iterable[Any]:
+    return columns[0] if len(columns) == 1 else chain.from_iterable(zip(*columns, strict=True))

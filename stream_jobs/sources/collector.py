@@ -16,7 +16,7 @@ from edgewater.protocol.names import epoch_created_s, new_epoch
 from edgewater.protocol.wire import encode_batch, encode_close
 
 from .batch_rows import Rows
-from .decode import Item
+from .decode import Alike, Item
 from .pubacks import Taken
 from .rules import READINGS_TEXT, Mapping
 
@@ -87,6 +87,16 @@ class Collector:
             self.bytes += MESSAGE_BYTES
         if rows.add(item, self._rows_max):
             self._finish(key)
+
+    def add_alike(self, mapping: Mapping, session: str, bytes_max: int, alike: Alike) -> bool:
+        """As `add` for each, where the session's batch is begun, and neither it nor `bytes_max` is filled by them."""
+        found, count = self._open.get((session, mapping.name, mapping.stream)), len(alike.devices)
+        size = self.bytes + count * (alike.bytes + MESSAGE_BYTES)
+        if found is None or size >= bytes_max or not found[1].add_alike(alike, self._rows_max):
+            return False
+        self.bytes = size
+        found[2].extend([Taken(0, 0)] * count)
+        return True
 
     def _finish(self, key: tuple[str, str, str]) -> None:
         mapping, rows, messages = self._open.pop(key)

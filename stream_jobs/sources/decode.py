@@ -16,7 +16,7 @@ import functools
 import json
 import math
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from collections.abc import Mapping as Map
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -34,7 +34,7 @@ from .rules import ColumnRule, Mapping, Rule
 from .senml import SENML_NAME, is_senml, senml
 from .topic_patterns import Field, named_device
 
-__all__ = ["Decoder", "Item", "parsed"]
+__all__ = ["Alike", "Decoder", "Item", "parsed"]
 
 DEPTH_MAX = 16
 READINGS_MAX = 1000
@@ -72,6 +72,16 @@ class Item(msgspec.Struct, frozen=True, gc=False):
     def rows(self) -> int:
         """How many rows it becomes."""
         return len(self.readings) + len(self.texts) or 1
+
+
+class Alike(NamedTuple):
+    """Messages of one item each with the same readings, as columns. `bytes` is that of one item."""
+
+    devices: list[str]
+    times_us: list[int]
+    times_received: int
+    readings: dict[str, list[float]]
+    bytes: int
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -336,6 +346,33 @@ class Decoder:
         if len(found) > 1 and sum(item.rows for item in found) > READINGS_MAX:
             raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
         return found
+
+    def decode_alike(
+        self, topics: Sequence[str], payloads: Sequence[bytes], received_us: Sequence[int]
+    ) -> Alike | None:
+        """What `decode` gives for each of these messages, where they are flat objects of one shape."""
+        try:
+            routes = [route for topic in topics if (route := self._routes.get(topic) or self._route(topic))]
+            if len(routes) < len(topics) or max(map(len, payloads)) > self._payload_bytes_max:
+                return None
+            rule, flat = routes[0].rule, routes[0].flat
+            if flat is None or any(route.flat is not flat for route in routes):
+                return None
+            if (found := flat.read_alike(payloads, {route.reading for route in routes})) is None:
+                return None
+            values, readings, size = found
+            devices = [
+                route.device or self._device(rule, topic, value.get)
+                for route, topic, value in zip(routes, topics, values, strict=True)
+            ]
+        except RejectError:
+            return None
+        measured = [
+            time_us(value.get(rule.time), rule.timezone, received) if rule.time else None
+            for value, received in zip(values, received_us, strict=True)
+        ]
+        times_us = [at_us or received for at_us, received in zip(measured, received_us, strict=True)]
+        return Alike(devices, times_us, measured.count(None), readings, size)
 
     def _route(self, topic: str) -> _Route | None:
         found = self._routes.get(topic, ...)

@@ -1,6 +1,7 @@
 """The commonest payload, read quickly: one JSON object with nothing nested, whose readings are numbers.
 
-A device sends the same fields again and again, so what a rule makes of them is worked out once. Pure.
+A device sends the same fields again and again, so what a rule makes of them is worked out once; and the records
+of a Kafka topic are mostly all alike, so they are read as columns. Pure.
 
 **Delivery**: a payload gives exactly what `decode.py` makes of it, or None, and is then left to that.
 **Bounds**: SHAPES_MAX sets of fields, of payloads up to PAYLOAD_BYTES_MAX.
@@ -8,7 +9,8 @@ A device sends the same fields again and again, so what a rule makes of them is 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -58,13 +60,7 @@ class FlatObjects:
             value: dict[str, Any] = _parse(payload)
         except UNREADABLE:
             return None
-        key = (reading if self._value_field in value else "", *value, *map(type, value.values()))
-        shape = self._shapes.get(key)
-        if shape is None:
-            if len(self._shapes) >= SHAPES_MAX:
-                return None
-            shape = self._shapes[key] = self._shape(value, reading)
-        quotes, fields, size = shape
+        quotes, fields, size = self._known_shape(value, reading)
         if payload.count(b'"') != quotes:
             return None
         readings = {}
@@ -74,6 +70,37 @@ class FlatObjects:
                 return None
             readings[name] = float(number)
         return value, readings, size
+
+    def read_alike(
+        self, payloads: Sequence[bytes], readings: set[str]
+    ) -> tuple[list[dict[str, Any]], dict[str, list[float]], int] | None:
+        """As `read` for each, where all have one shape: the objects, a column for each reading, and the bytes of one.
+        `readings` are those that their topics name."""
+        quotes = {payload.count(b'"') for payload in payloads}
+        if len(quotes) > 1 or max(map(len, payloads)) > PAYLOAD_BYTES_MAX:
+            return None
+        try:
+            values: list[dict[str, Any]] = [*map(_parse, payloads)]
+        except UNREADABLE:
+            return None
+        shape = self._known_shape(values[0], min(readings))
+        if quotes != {shape.quotes} or len({*map(tuple, values)}) > 1:
+            return None
+        if len(readings) > 1 and self._value_field in values[0]:
+            return None
+        columns = {field: [*map(itemgetter(field), values)] for field in values[0]}
+        if any(len(types := {*map(type, column)}) > 1 and types - {*_NUMBERS} for column in columns.values()):
+            return None
+        if not all(min(columns[field]) > -_EXACT and max(columns[field]) < _EXACT for _, field in shape.fields):
+            return None
+        return values, {name: columns[field] for name, field in shape.fields}, shape.bytes
+
+    def _known_shape(self, value: dict[str, Any], reading: str) -> _Shape:
+        key = (reading if self._value_field in value else "", *value, *map(type, value.values()))
+        shape = self._shapes.get(key)
+        if shape is None and len(self._shapes) < SHAPES_MAX:
+            shape = self._shapes[key] = self._shape(value, reading)
+        return shape or _OTHER
 
     def _shape(self, value: dict[str, Any], reading: str) -> _Shape:
         """The rule is asked with each field's number as its value: the readings then say where they come from."""

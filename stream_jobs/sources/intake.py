@@ -6,14 +6,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from edgewater.clock import Clock
 from edgewater.errors import DecodeError, quoted
 from stream_jobs.bridge.dead_letter_records import RATE_MAX, Rate, encode_dead_letter
 
-from .decode import Decoder, Item
+from .decode import Alike, Decoder, Item
 from .rules import Mapping
 
 __all__ = ["Counts", "DeadLetters", "Intake"]
@@ -112,6 +112,26 @@ class Intake:
         if self._decoder.met:
             self._say_who_met()
         return items, None
+
+    def take_alike(
+        self,
+        topics: Sequence[str],
+        payloads: Sequence[bytes],
+        received_us: Sequence[int],
+        add: Callable[[Alike], bool],
+    ) -> bool:
+        """Whether these messages were alike, and `add` has taken them at once; else each is left to `take`."""
+        alike = self._decoder.decode_alike(topics, payloads, received_us)
+        if alike is None or not add(alike):
+            return False
+        rows = len(alike.readings)
+        self.counts.messages += len(topics)
+        self.counts.rows += rows * len(topics)
+        self.counts.times_of_receipt += rows * alike.times_received
+        for device in alike.devices:
+            self._untold[device] = self._untold.get(device, 0) + rows
+        self._say_who_met()
+        return True
 
     def tell(self) -> None:
         """Note when and from whom the messages came that were taken since the last call."""

@@ -41,6 +41,8 @@ _log = logging.getLogger(__name__)
 CHUNK_BYTES_MAX = 4 * MIB
 CHUNK_DEVICES = 250
 """After so many a chunk of an earlier version, in which each device had its own batches, took no more records."""
+ALIKE_RECORDS = 100
+"""So many are read at once where they are alike; they give the same batches as one by one, in a third of the time."""
 _FROM_MS = 946_684_800_000
 """2000-01-01: what is older is no time at which somebody wrote a record."""
 _RETRY_S = (0.5, 5.0)
@@ -253,19 +255,26 @@ class KafkaMapping:
         collector, letters, taken = Collector(self._settings.batch_rows_max, session_of), [], 0
         devices: set[str] = set()
         topic_of = functools.cache(self.mapping.topic_of)
-        for record in records:
-            if (not session and len(devices) >= CHUNK_DEVICES) or collector.bytes >= CHUNK_BYTES_MAX:
+        add_alike = functools.partial(collector.add_alike, self.mapping, session, CHUNK_BYTES_MAX)
+        for first in range(0, len(records), ALIKE_RECORDS):
+            some = records[first : first + ALIKE_RECORDS]
+            topics, payloads = [topic_of(one.key) for one in some], [one.value or b"" for one in some]
+            received_us = [ms * 1000 if (ms := one.timestamp or 0) >= _FROM_MS else time_us for one in some]
+            if session and self._intake.take_alike(topics, payloads, received_us, add_alike):
+                taken += len(some)
+                continue
+            for topic, payload, at_us in zip(topics, payloads, received_us, strict=True):
+                if (not session and len(devices) >= CHUNK_DEVICES) or collector.bytes >= CHUNK_BYTES_MAX:
+                    break
+                taken += 1
+                items, letter = self._intake.take(topic, payload, at_us)
+                if letter is not None:
+                    letters.append(Letter("", topic, letter, None))
+                for item in items:
+                    collector.add(self.mapping, item, Taken(0, 0))
+                    devices.add(item.device)
+            if taken < first + len(some):
                 break
-            taken += 1
-            topic = topic_of(record.key)
-            time_ms = record.timestamp or 0
-            received_us = time_ms * 1000 if time_ms >= _FROM_MS else time_us
-            items, letter = self._intake.take(topic, record.value or b"", received_us)
-            if letter is not None:
-                letters.append(Letter("", topic, letter, None))
-            for item in items:
-                collector.add(self.mapping, item, Taken(0, 0))
-                devices.add(item.device)
         self._intake.tell()
         return taken, collector.take(everything=True), letters
 

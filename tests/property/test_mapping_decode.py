@@ -6,19 +6,25 @@ import json
 import math
 import random
 from collections import Counter
+from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from edgewater.clock import ManualClock
 from edgewater.errors import DecodeError
 from edgewater.protocol.wire import decode_columns, decode_header
 from stream_jobs.jobs.arrow_columns import Batch, arrow_table
+from stream_jobs.sources import batch_rows, kafka_mapping
 from stream_jobs.sources.collector import Collector, Numbers
 from stream_jobs.sources.declared import read_mappings
 from stream_jobs.sources.decode import READINGS_MAX, Decoder, Item
+from stream_jobs.sources.intake import DeadLetters, Intake
+from stream_jobs.sources.mapping_settings import MappingSettings
 from stream_jobs.sources.pubacks import Taken
 from tests.fuzz.known import MAPPINGS
 
@@ -120,3 +126,42 @@ def test_flat_objects_are_read_as_all_others(rule, seed):
         text = "{" + ",".join(f"{field} :{generator.choice(3 * NUMBERS + OTHERS)}" for field in fields) + "}"
         topic = generator.choice(["s/one/level", "s/two/flow", "s/two/b"])
         assert read(topic, text) == read(topic, f" {text}"), text
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_records_that_are_alike_give_the_same_batches(rule, seed, monkeypatch):
+    """To the byte, and with the same counts: a chunk that is read again after a kill must be what it was. Runs of one
+    shape, with now and then a record that is a little different."""
+    device = "" if "device" in rule else 'device = "{1}"'
+    (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\nkafka = "s"\n{device}\n{rule}')
+    generator, records, at_once = random.Random(seed), [], []
+    monkeypatch.setattr(kafka_mapping, "ALIKE_RECORDS", 4)
+    monkeypatch.setattr(kafka_mapping, "CHUNK_BYTES_MAX", 30_000)
+    monkeypatch.setattr(batch_rows, "_FULL_BYTES", generator.choice((700, 100_000)))
+    for _ in range(60):
+        fields = generator.choice((['"b"', '"a"'], ['"a"', '"t"', '"b"'], generator.choices(FIELDS, k=2)))
+        keys = generator.choice((["one/level", "two/level"], ["one/level", "two/flow"], ["a b/x", "a-b/x"]))
+        for _ in range(30):
+            names = fields if generator.random() < 0.97 else generator.choices(FIELDS, k=len(fields))
+            values = [generator.choice(NUMBERS if generator.random() < 0.98 else OTHERS) for _ in names]
+            text = ",".join(map(":".join, zip(names, values, strict=True)))
+            key, at_ms = generator.choice(keys).encode(), generator.choice((None, -1, 1_790_000_000_000))
+            records.append(SimpleNamespace(key=key, value=f"{{{text}}}".encode(), timestamp=at_ms))
+
+    def chunks(take_alike):
+        monkeypatch.setattr(Intake, "take_alike", take_alike)
+        clock, said, heard, found, left = ManualClock(), [], [], [], records
+        intake = Intake(mapping, 65536, clock, said.append, DeadLetters(clock, said.append), heard.append)
+        with closing(kafka_mapping.KafkaMapping(intake, MappingSettings(batch_rows_max=50), clock, print)) as reading:
+            while left:
+                taken, batches, letters = reading._decoded(left, 5, "session")
+                found.append((taken, [(one.stream, one.body, one.bytes) for one in batches], letters))
+                left = left[taken:]
+        return found, intake.counts, heard, {*said}
+
+    def noted(*what, take_alike=Intake.take_alike):
+        at_once.append(take_alike(*what))
+        return at_once[-1]
+
+    assert chunks(noted) == chunks(lambda *_: False)
+    assert any(at_once) or rule.startswith(("reading", "items"))
