@@ -13,8 +13,6 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import json
-import math
 import sys
 from collections.abc import Callable, Sequence
 from collections.abc import Mapping as Map
@@ -23,33 +21,29 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from edgewater import limits
 from edgewater.errors import DecodeError, RejectError, quoted
-from edgewater.protocol.reading_values import exact_float, reading_value
+from edgewater.protocol.reading_values import reading_value
 from edgewater.protocol.streams import READINGS
 
+from .cells import Value, row_of
 from .flat_objects import FlatObjects
 from .payload_times import time_us
-from .rules import ColumnRule, Mapping, Rule
+from .payloads import DEPTH_MAX, find, parsed
+from .rules import Mapping, Rule
 from .senml import SENML_NAME, is_senml, senml
 from .topic_patterns import Field, named_device
 
-__all__ = ["Alike", "Decoder", "Item", "parsed"]
+__all__ = ["Alike", "Decoder", "Item"]
 
-DEPTH_MAX = 16
 READINGS_MAX = 1000
 ITEMS_MAX = 1000
 NAME_BYTES_MAX = 128
 ITEM_BYTES_MAX = 256 * 1024
 TOPICS_REMEMBERED = 131_072
 _REMEMBERED_CHARACTERS_MAX = 256
-_INT64_MAX = (1 << 63) - 1
-_CELL_BYTES = 9
 _READING_BYTES = 20
 _FLOAT_MAX = sys.float_info.max
 _FLOAT_MIN = -_FLOAT_MAX
-
-Value = float | int | str | bool | None
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):
@@ -82,70 +76,6 @@ class Alike(NamedTuple):
     times_received: int
     readings: dict[str, list[float]]
     bytes: int
-
-
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
-        seen: set[str] = set()
-        for name, _ in pairs:
-            if name in seen:
-                raise DecodeError(f"field {quoted(name)} is there twice")
-            seen.add(name)
-    return found
-
-
-_CONSTANTS = {"NaN": None, "Infinity": "Infinity", "-Infinity": "-Infinity"}
-"""What Python's and JavaScript's writers add to JSON; as text, infinity is no number that is too long."""
-_AROUND = " \t\r\n\0\ufeff"
-"""What stands around a payload: firmware written in C may send the zero byte that ends its text."""
-_json = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_CONSTANTS.__getitem__)
-
-
-def parsed(payload: bytes) -> Any:
-    """The payload as JSON has it; other text as it is, None for an empty payload, which clears a retained message."""
-    try:
-        text = payload.decode().strip(_AROUND)
-    except UnicodeDecodeError as error:
-        raise DecodeError(f"payload is not UTF-8 text (byte {error.start})") from None
-    if not text:
-        return None
-    try:
-        value, end = _json.raw_decode(text)
-        if end == len(text):
-            return value
-        raise json.JSONDecodeError("Extra data", text, end)
-    except RecursionError:
-        raise DecodeError(f"payload is nested deeper than {DEPTH_MAX} levels") from None
-    except ValueError as error:
-        if text[0] not in '{["':
-            return text
-        where = f" ({error.msg} at character {error.pos})" if isinstance(error, json.JSONDecodeError) else ""
-        raise DecodeError(f"payload is neither JSON{where} nor a plain value") from None
-
-
-def _find(value: Any, path: str) -> Any:
-    """The field at `a.b.0`, or None."""
-    while path:
-        if isinstance(value, dict):
-            if path in value:
-                return value[path]
-            first, _, path = path.partition(".")
-            value = value.get(first)
-        elif isinstance(value, list):
-            first, _, path = path.partition(".")
-            value = value[int(first)] if first.isdecimal() and len(first) < 6 and int(first) < len(value) else None
-        else:
-            return None
-    return value
-
-
-def _number(value: bool | float, path: str) -> float:
-    """The value for a column; DecodeError where float64 cannot hold it exactly."""
-    found = exact_float(value) if isinstance(value, int) else value
-    if found is None or not math.isfinite(found):
-        raise DecodeError(f"field {quoted(path)} is {quoted(value)}, which float64 cannot hold exactly")
-    return found
 
 
 class _Readings:
@@ -203,53 +133,6 @@ class _Readings:
             self.bytes += _READING_BYTES + size + len(text.encode())
 
 
-def _cell(column: ColumnRule, value: Any, rule: Rule, received_us: int) -> Value:
-    if isinstance(value, str) and column.type in ("float64", "int64", "bool") and value in rule.values:
-        value = rule.values[value]
-        value = int(value) if value.is_integer() else value
-    found: Value = None
-    if column.type == "string":
-        found = value if isinstance(value, str) else _as_json(value, column)
-        if len(_utf8(found, column)) > limits.STRING_BYTES_MAX:
-            raise DecodeError(f"column {column.name} gets more than {limits.STRING_BYTES_MAX} bytes of text")
-    elif column.type == "timestamp":
-        found = time_us(value, rule.timezone, received_us)
-    elif column.type == "float64" and isinstance(value, (bool, int, float)):
-        found = _number(value, column.path)
-    elif column.type == "int64" and isinstance(value, (bool, int)) and -_INT64_MAX - 1 <= value <= _INT64_MAX:
-        found = int(value)
-    elif column.type == "bool" and isinstance(value, (bool, int)) and value in (0, 1):
-        found = bool(value)
-    if found is None:
-        raise DecodeError(f"field {quoted(column.path)} is {quoted(value)}, which is no {column.type} for its column")
-    return found
-
-
-def _as_json(value: Any, column: ColumnRule) -> str:
-    try:
-        return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-    except (ValueError, RecursionError):
-        raise DecodeError(f"field {quoted(column.path)} cannot be written as JSON again") from None
-
-
-def _utf8(text: str, column: ColumnRule) -> bytes:
-    try:
-        return text.encode()
-    except UnicodeEncodeError:
-        raise DecodeError(f"field {quoted(column.path)} has a lone surrogate, which is not UTF-8 text") from None
-
-
-def _row(value: Any, rule: Rule, received_us: int) -> tuple[tuple[Value, ...], int]:
-    cells: list[Value] = []
-    size = 8
-    for column in rule.columns:
-        found = _find(value, column.path)
-        cell = None if found is None else _cell(column, found, rule, received_us)
-        cells.append(cell)
-        size += _CELL_BYTES + (len(cell.encode()) if isinstance(cell, str) else 0)
-    return tuple(cells), size
-
-
 class _Route(NamedTuple):
     """What a topic says before its payload is looked at; "" where fields of the payload are needed."""
 
@@ -269,7 +152,7 @@ def _collected(route: _Route, value: Any, reading: Callable[[], str], left_out: 
         collected.take(value.get(rule.value), reading())
     else:
         for path in rule.fields or ("",):
-            collected.take(_find(value, path), path)
+            collected.take(find(value, path), path)
     return collected
 
 
@@ -413,14 +296,14 @@ class Decoder:
         def field(path: str) -> object:
             found = value.get(path) if isinstance(value, dict) else None
             if found is None:
-                found = _find(value, path)
-            return _find(around, path) if found is None and value is not around else found
+                found = find(value, path)
+            return find(around, path) if found is None and value is not around else found
 
         device = route.device or self._device(rule, topic, field)
         measured_us = time_us(field(rule.time), rule.timezone, received_us) if rule.time else None
         at_us = received_us if measured_us is None else measured_us
         if self.mapping.stream != READINGS:
-            row, size = _row(value if isinstance(value, dict) else {"value": value}, rule, received_us)
+            row, size = row_of(value if isinstance(value, dict) else {"value": value}, rule, received_us)
             if size > ITEM_BYTES_MAX:
                 raise DecodeError(f"row of {size} bytes, more than {ITEM_BYTES_MAX}; map fewer fields")
             if all(cell is None for cell in row):
@@ -438,7 +321,7 @@ def _messages(route: _Route, topic: str, value: Any, received_us: int) -> tuple[
     if rule.unpack is not None:
         return route, rule.unpack(topic, value, received_us)
     if rule.items:
-        inner = _find(value, rule.items)
+        inner = find(value, rule.items)
         return route, inner if isinstance(inner, list) else [value if inner is None else inner]
     if not (isinstance(value, list) and value and all(isinstance(one, dict) for one in value)):
         return route, [value]

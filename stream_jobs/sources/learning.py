@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 from edgewater.errors import DecodeError
 
 from .declared import MAPPINGS_MAX, read_mappings
-from .decode import Decoder, Item, parsed
+from .decode import Decoder, Item
 from .payload_times import time_us
+from .payloads import parsed
 from .presets import ESPHOME, PRESETS
 from .rules import Mapping
 from .senml import is_senml

@@ -131,6 +131,16 @@ def test_hops_that_do_not_divide_their_length() -> None:
     assert sorted(kit.tables["hops"]["m"].to_pylist()) == [10, 20, 30]
 
 
+def test_only_a_longer_gap_ends_a_session() -> None:
+    """One of the very length does not."""
+    job = Job("runs")
+    runs = "session(readings, gap := INTERVAL '5 min', key := device)"
+    job.sql("runs", f"SELECT minute(window_start) AS m FROM {runs} ORDER BY ts")
+    kit = JobKit(job)
+    kit.feed("readings", [{"name": "t", "value": 1.0, "ts": NEW_YEAR + timedelta(minutes=n)} for n in (0, 5, 11)])
+    assert kit.tables["runs"]["m"].to_pylist() == [0, 0, 11]
+
+
 def test_doubts() -> None:
     """What depends on the order of arrival, or mixes devices."""
     found = doubts_of("t", "SELECT last(a), last(a ORDER BY ts), lag(a) OVER (ORDER BY ts), sum(a) OVER () FROM r")

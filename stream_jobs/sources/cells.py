@@ -1,0 +1,78 @@
+"""The row that a message becomes where its mapping names columns. Pure."""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import Any
+
+from edgewater import limits
+from edgewater.errors import DecodeError, quoted
+from edgewater.protocol.reading_values import exact_float
+
+from .payload_times import time_us
+from .payloads import find
+from .rules import ColumnRule, Rule
+
+__all__ = ["Value", "row_of"]
+
+_INT64_MAX = (1 << 63) - 1
+_CELL_BYTES = 9
+
+Value = float | int | str | bool | None
+
+
+def _number(value: bool | float, path: str) -> float:
+    """The value for a column; DecodeError where float64 cannot hold it exactly."""
+    found = exact_float(value) if isinstance(value, int) else value
+    if found is None or not math.isfinite(found):
+        raise DecodeError(f"field {quoted(path)} is {quoted(value)}, which float64 cannot hold exactly")
+    return found
+
+
+def _cell(column: ColumnRule, value: Any, rule: Rule, received_us: int) -> Value:
+    if isinstance(value, str) and column.type in ("float64", "int64", "bool") and value in rule.values:
+        value = rule.values[value]
+        value = int(value) if value.is_integer() else value
+    found: Value = None
+    if column.type == "string":
+        found = value if isinstance(value, str) else _as_json(value, column)
+        if len(_utf8(found, column)) > limits.STRING_BYTES_MAX:
+            raise DecodeError(f"column {column.name} gets more than {limits.STRING_BYTES_MAX} bytes of text")
+    elif column.type == "timestamp":
+        found = time_us(value, rule.timezone, received_us)
+    elif column.type == "float64" and isinstance(value, (bool, int, float)):
+        found = _number(value, column.path)
+    elif column.type == "int64" and isinstance(value, (bool, int)) and -_INT64_MAX - 1 <= value <= _INT64_MAX:
+        found = int(value)
+    elif column.type == "bool" and isinstance(value, (bool, int)) and value in (0, 1):
+        found = bool(value)
+    if found is None:
+        raise DecodeError(f"field {quoted(column.path)} is {quoted(value)}, which is no {column.type} for its column")
+    return found
+
+
+def _as_json(value: Any, column: ColumnRule) -> str:
+    try:
+        return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+    except (ValueError, RecursionError):
+        raise DecodeError(f"field {quoted(column.path)} cannot be written as JSON again") from None
+
+
+def _utf8(text: str, column: ColumnRule) -> bytes:
+    try:
+        return text.encode()
+    except UnicodeEncodeError:
+        raise DecodeError(f"field {quoted(column.path)} has a lone surrogate, which is not UTF-8 text") from None
+
+
+def row_of(value: Any, rule: Rule, received_us: int) -> tuple[tuple[Value, ...], int]:
+    """The cells of an object, and about what they take in a batch. DecodeError."""
+    cells: list[Value] = []
+    size = 8
+    for column in rule.columns:
+        found = find(value, column.path)
+        cell = None if found is None else _cell(column, found, rule, received_us)
+        cells.append(cell)
+        size += _CELL_BYTES + (len(cell.encode()) if isinstance(cell, str) else 0)
+    return tuple(cells), size
