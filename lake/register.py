@@ -14,6 +14,7 @@ is known of their device, and their unit.
 from __future__ import annotations
 
 import difflib
+import math
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
@@ -52,6 +53,7 @@ OF_READING = ("unit", "low", "high")
 ALL = "*"
 """In place of a device: whatever device has the reading."""
 LABELS_MAX = 100
+_ANSWERS = {"yes": "yes", "true": "yes", "1": "yes", "no": "no", "false": "no", "0": "no"}
 _SEEN = "edgewater_seen"
 _LABEL = re.compile(r"label\.([a-z][a-z0-9_]{0,40})")
 _READING = re.compile(r"(.{1,128})\.(unit|low|high)", re.DOTALL)
@@ -161,7 +163,7 @@ def change(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetim
         row = {"device": device, "changed_at": now}
         for key, value in values.items():
             if key in PLAIN:
-                row[key] = value
+                row[key] = _yes_or_no(value) if key == "expected" and value else value
             elif match := _LABEL.fullmatch(key):
                 labels[match[1]] = None
                 row[f"label_{match[1]}"] = value
@@ -193,9 +195,17 @@ def _check_limit(key: str, what: str, value: str) -> None:
     if what == "unit" or not value:
         return
     try:
-        float(value)
+        is_number = math.isfinite(float(value))
     except ValueError:
-        raise RejectError(f"{key}={quoted(value)} is no number") from None
+        is_number = False
+    if not is_number:
+        raise RejectError(f"{key}={quoted(value)} is no number")
+
+
+def _yes_or_no(value: str) -> str:
+    if value.lower() not in _ANSWERS:
+        raise RejectError(f"expected={quoted(value)} is neither yes nor no")
+    return _ANSWERS[value.lower()]
 
 
 def _meant(key: str, labels: Iterable[str]) -> str:

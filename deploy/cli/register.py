@@ -8,6 +8,8 @@ from __future__ import annotations
 import argparse
 import csv
 import difflib
+import io
+import itertools
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -30,6 +32,8 @@ _FORMULA = ("=", "+", "-", "@", "\t", "\r")
 """With which a spreadsheet takes a text for a formula; an apostrophe before it keeps it a text."""
 _DATE = re.compile(r"\d{1,2}[.\- ]+\w{3,4}|\w{3,4}[.\- ]+\d{1,4}|\d+[./]\d+[./]\d+")
 _CHANGED = "changed_at"
+_HEADER = re.compile(r'(^|[;,\t|])[ "]*device[ "]*([;,\t|]|[\r\n]*$)', re.IGNORECASE)
+_TITLE_LINES_MAX = 20
 
 
 def add_register_commands(commands: Any) -> None:
@@ -184,29 +188,57 @@ def _lines(path: Path) -> list[tuple[int, dict[str, str]]]:
         raise LimitError("the register's size in bytes", path.stat().st_size, FILE_BYTES_MAX, "import it in parts")
     content = content_of(path)
     with text_of(path, content, encoding_of(path, content, "")[0]) as text:
-        lines = text.read().removeprefix("\ufeff").splitlines(keepends=True)
-    first = next((line for line in lines if line.strip()), "")
-    delimiter = max(";,\t|", key=first.count)
-    found, header = list[tuple[int, dict[str, str]]](), list[str]()
-    reader = csv.reader(lines, delimiter=delimiter)
-    for line in reader:
-        cells = [cell.strip() for cell in line]
-        if not any(cells):
-            continue
-        if not header:
-            header = [cell if "." in cell else cell.lower() for cell in cells]
-            if "device" not in header:
-                raise RejectError(f"{path}:{reader.line_num}: no column device; the first line names the columns")
-            continue
-        row = {name: _plain(cell, name, delimiter) for name, cell in zip(header, cells, strict=False) if name}
-        if row.get("device"):
-            found.append((reader.line_num, row))
-    return found
+        lines = [*io.StringIO(text.read().removeprefix("\ufeff"), newline="")]
+    # A title, or the line `sep=;` for a spreadsheet, may stand above the header.
+    header_at = next((at for at, line in enumerate(lines[:_TITLE_LINES_MAX]) if _HEADER.search(line)), None)
+    if header_at is None:
+        raise RejectError(f"{path}: no column device; the first line names the columns")
+    delimiter = max(";,\t|", key=lines[header_at].count)
+    reader = csv.reader(lines[header_at:], delimiter=delimiter, skipinitialspace=True, strict=True)
+    found: dict[str, tuple[int, dict[str, str]]] = {}
+    try:
+        header = _header(next(reader))
+        for cells in reader:
+            row = _row(header, [cell.strip() for cell in cells], delimiter)
+            if row and row["device"] in found and found[row["device"]][1] != row:
+                raise RejectError(f"{quoted(row['device'])} is in line {found[row['device']][0]}, too; keep one")
+            if row:
+                found[row["device"]] = header_at + reader.line_num, row
+    except (RejectError, csv.Error) as error:
+        raise RejectError(f"{path}:{header_at + reader.line_num}: {error}. Nothing was taken") from None
+    return [*found.values()]
+
+
+def _header(cells: list[str]) -> list[str]:
+    """The keys; only the name of a reading keeps its capitals."""
+    header = []
+    for cell in map(str.strip, cells):
+        reading, dot, key = cell.rpartition(".")
+        name = cell.lower() if reading.lower() == "label" else reading + dot + key.lower()
+        if name and name in header:
+            raise RejectError(f"the column {quoted(name)} is there twice; keep one")
+        header.append(name)
+    if "device" not in header:
+        raise RejectError("no column device; the first line names the columns")
+    return header
+
+
+def _row(header: list[str], cells: list[str], delimiter: str) -> dict[str, str]:
+    """Empty for a line without anything."""
+    if not any(cells):
+        return {}
+    for name, cell in itertools.zip_longest(header, cells):
+        if cell and not name:
+            raise RejectError(f"{quoted(cell)} is in no column; put a value that has {delimiter!r} in quotes")
+    row = {name: _plain(cell, name, delimiter) for name, cell in zip(header, cells, strict=False) if name}
+    if not row.get("device"):
+        raise RejectError("the line names no device")
+    return row
 
 
 def _plain(cell: str, name: str, delimiter: str) -> str:
     if cell[:1] == "'" and cell[1:].startswith(_FORMULA):
         cell = cell[1:]
-    if delimiter == ";" and name.endswith((".low", ".high")):
+    if delimiter != "," and name.endswith((".low", ".high")):
         return cell.replace(",", ".")
     return cell

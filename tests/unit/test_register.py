@@ -9,6 +9,7 @@ import pytest
 
 import lake
 from edgewater.cli.main import main
+from lake.register import registered
 from tests.kit.lake_rows import readings
 
 
@@ -66,6 +67,8 @@ def test_what_is_set_is_asked_with_the_readings(place: Path, devices: Callable[.
         (("pump-7", "sight=north"), "there is no sight; did you mean site?"),
         (("pump-7", "lable.kind=pump"), "there is no lable.kind; did you mean label.kind?"),
         (("pump-7", "temperature.high=hot"), "temperature.high='hot' is no number"),
+        (("pump-7", "temperature.high=nan"), "temperature.high='nan' is no number"),
+        (("pump-7", "expected=never"), "expected='never' is neither yes nor no"),
         (("pump-7", "north"), "write KEY=VALUE"),
     ],
 )
@@ -110,4 +113,38 @@ class TestSpreadsheets:
         status, said = devices("import", file)
         assert status == 1
         assert "devices.csv:3: '07. Mär' has never sent anything; did a spreadsheet make a date of its name?" in said
+        assert "nothing is registered" in devices("show", "pump-7")[1]
+
+    @pytest.mark.parametrize(
+        "text",
+        [
+            "sep=;\r\ndevice;name;expected;T.high\r\npump-7;A\u2028B;No;80,5\r\n",
+            "Our pumps, 2026\n\nDevice\tName\tExpected\tT.High\t\npump-7\tA\u2028B\tFALSE\t80,5\t\n\t\t\t\t\n",
+            'name, "device", expected, T.high\r"A\u2028B", pump-7, 0, 80.5\rA\u2028B,pump-7,0,80.5',
+        ],
+    )
+    def test_as_people_save_it(self, devices, tmp_path, text) -> None:
+        """Each says the same."""
+        (tmp_path / "devices.csv").write_bytes(text.encode())
+        assert devices("import", tmp_path / "devices.csv") == (0, "1 of 1 devices changed\n")
+        with lake.open(tmp_path / "lake") as here:
+            found = registered(here.snapshot())["pump-7"].values
+        assert found == {"name": "A\u2028B", "expected": "no", "T.high": "80.5"}
+
+    @pytest.mark.parametrize(
+        ("text", "why"),
+        [
+            ("device,t.high\npump-7,80,5\n", ":2: '5' is in no column; put a value that has ',' in quotes"),
+            ("device,site\npump-7,north\npump-7,south\n", ":3: 'pump-7' is in line 2, too"),
+            ("device,site,Site\npump-7,north,south\n", ":1: the column 'site' is there twice"),
+            ("device,site\npump-7,north\n,south\n", ":3: the line names no device"),
+            ('device,site\npump-7,"north\nMAR-7,south\n', ":3: unexpected end of data"),
+            ("name,site\npump-7,north\n", "no column device"),
+        ],
+    )
+    def test_what_could_be_misread(self, devices, tmp_path, text, why) -> None:
+        """Is refused with its line, and nothing is taken."""
+        (tmp_path / "devices.csv").write_text(text)
+        status, said = devices("import", tmp_path / "devices.csv")
+        assert (status, why in said) == (1, True), said
         assert "nothing is registered" in devices("show", "pump-7")[1]
