@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import codecs
 import io
 import os
 import sys
@@ -24,6 +25,14 @@ class _Named(io.FileIO):
             raise
 
 
+def _shown(error: UnicodeError) -> tuple[str | bytes, int]:
+    """The bytes of a file's name go out as they came; a letter that the locale lacks shows its number."""
+    try:
+        return codecs.lookup_error("surrogateescape")(error)
+    except UnicodeError:
+        return codecs.backslashreplace_errors(error)
+
+
 def name_output() -> None:
     """Exchange sys.stdout for one that names itself; does nothing where it is no ordinary one, as in tests."""
     old = sys.stdout
@@ -34,11 +43,12 @@ def name_output() -> None:
     if not isinstance(raw, io.FileIO) or isinstance(raw, _Named) or raw.fileno() != 1:
         return
     old.flush()
+    codecs.register_error("edgewater.shown", _shown)
     named: Any = _Named(1, "w", closefd=False)
     sys.stdout = io.TextIOWrapper(
         named if raw is old.buffer else io.BufferedWriter(named),
         encoding=old.encoding,
-        errors=old.errors,
+        errors="edgewater.shown",
         line_buffering=old.line_buffering,
         write_through=old.write_through,
     )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -25,6 +27,7 @@ from edgewater.errors import SettingsError
 from lake.commits import Commits, open_commits
 from lake.register import change
 from lake.tables.schema import READINGS
+from tests.kit.processes import edgewater
 
 HOT = """
 [[alarms]]
@@ -385,6 +388,14 @@ def store(messages):
         process.look()
         assert came == [("lamps/boiler-1", event) for event in ("raised", "raised", "ended")]
         assert process.fields()["messages_waiting"] == 0
+
+
+def test_a_name_with_letters_that_the_locale_lacks(tmp_path: Path) -> None:
+    """Is shown by their numbers."""
+    (tmp_path / "a.toml").write_text('[[alarms]]\nname = "zu heiß"\nsilent = "1m"\nto = []', "utf-8")
+    command = edgewater("alarms", "check", "--config", tmp_path / "a.toml")
+    done = subprocess.run(command, env={**os.environ, "PYTHONIOENCODING": "ascii"}, capture_output=True, check=False)
+    assert (done.returncode, rb"zu hei\xdf" in done.stdout) == (0, True), done.stderr
 
 
 def test_the_past(stack: Stack, capsys: pytest.CaptureFixture[str]) -> None:
