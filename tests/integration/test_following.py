@@ -27,7 +27,7 @@ job.sql("counts", "SELECT device, count(*) AS n FROM changes GROUP BY ALL")
 def changes(row, state):
     state["rows"] += 1
     last, state["last"] = state["last"], row["value"]
-    return None if last is None else {"by": row["value"] - last, "number": state["rows"]}
+    return None if None in (last, row["value"]) else {"by": row["value"] - last, "number": state["rows"]}
 """
 
 
@@ -55,7 +55,7 @@ def test_killed_again_and_again(tmp_path: Path) -> None:
                 return "changes" in snapshot.tables and snapshot.rows("changes") == len(wanted)
 
         until(landed, 60, "all results")
-        assert (worker.status() or {})["keys"] == 6
+        assert (worker.status() or {})["keys"] == 9
     with lake.open(place) as opened:
         assert sorted(map(result, opened.query("FROM changes").dicts())) == wanted
         assert sum(row["n"] for row in opened.query("FROM counts").dicts()) == len(wanted)
