@@ -126,10 +126,14 @@ class PointsWorld:
         file = self.chain.crash_file(name)
         _write(file, point.name)
         at_start = point.name.startswith(AT_START) or point.name in TORN
-        if at_start or not self._dies(product, _PASS_S):
-            if at_start and name in self.chain.agents:
-                # What an agent does at its start is about an epoch of the run before, which begins with the first rows.
-                until(lambda: not product.alive or _has_rows(product), _START_S, f"rows of {name}")
+        if at_start and name in self.chain.agents:
+            # What an agent does at its start is about an epoch of the run before, which begins with the first rows. One
+            # that has only just started comes there by itself, and leaves the next no such epoch.
+            until(lambda: not product.alive or _has_rows(product), _START_S, f"rows of {name}")
+            has_died = not product.alive
+        else:
+            has_died = not at_start and self._dies(product, _PASS_S)
+        if not has_died:
             product.kill()
             if point.name in TORN:
                 self._tear_tails()
