@@ -138,12 +138,15 @@ def test_records_that_are_alike_give_the_same_batches(rule, seed, monkeypatch):
     monkeypatch.setattr(kafka_mapping, "ALIKE_RECORDS", 4)
     monkeypatch.setattr(kafka_mapping, "CHUNK_BYTES_MAX", 30_000)
     monkeypatch.setattr(batch_rows, "_FULL_BYTES", generator.choice((700, 100_000)))
+    usual = {} if device else {'"b"': ['"d1"', '"d 2"', '"d-2"']}
     for _ in range(60):
         fields = generator.choice((['"b"', '"a"'], ['"a"', '"t"', '"b"'], generator.choices(FIELDS, k=2)))
         keys = generator.choice((["one/level", "two/level"], ["one/level", "two/flow"], ["a b/x", "a-b/x"]))
         for _ in range(30):
             names = fields if generator.random() < 0.97 else generator.choices(FIELDS, k=len(fields))
-            values = [generator.choice(NUMBERS if generator.random() < 0.98 else OTHERS) for _ in names]
+            values = [
+                generator.choice(usual.get(name, NUMBERS) if generator.random() < 0.98 else OTHERS) for name in names
+            ]
             text = ",".join(map(":".join, zip(names, values, strict=True)))
             key, at_ms = generator.choice(keys).encode(), generator.choice((None, -1, 1_790_000_000_000))
             records.append(SimpleNamespace(key=key, value=f"{{{text}}}".encode(), timestamp=at_ms))
@@ -164,4 +167,5 @@ def test_records_that_are_alike_give_the_same_batches(rule, seed, monkeypatch):
         return at_once[-1]
 
     assert chunks(noted) == chunks(lambda *_: False)
+    print("N", sum(at_once))
     assert any(at_once) or rule.startswith(("reading", "items"))
