@@ -42,7 +42,7 @@ CHUNK_BYTES_MAX = 4 * MIB
 CHUNK_DEVICES = 250
 """After so many a chunk of an earlier version, in which each device had its own batches, took no more records."""
 ALIKE_RECORDS = 100
-"""So many are read at once where they are alike; they give the same batches as one by one, in a third of the time."""
+"""So many are read at once where they are alike; they give the same batches as one by one."""
 _FROM_MS = 946_684_800_000
 """2000-01-01: what is older is no time at which somebody wrote a record."""
 _RETRY_S = (0.5, 5.0)
