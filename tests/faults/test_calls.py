@@ -39,10 +39,14 @@ def test_fifty_devices_of_which_some_are_always_in_trouble(mesh, seed) -> None:
     broker, _, port = mesh
     generator, answers = random.Random(seed), {"safe": {}, "once": {}, "alone": {}}
 
+    # A deadline begins when the gateway reads the call: on a busy machine no queue may grow before it.
+    under_way = asyncio.Semaphore(32)
+
     async def call(kind, number):
         path = f"/d/d{generator.randrange(50)}/f/alone" if kind == "alone" else f"/f/{kind}"
         async with Caller(port) as caller:
             answers[kind][f"{kind}{number}"] = await caller.get(f"{path}?{kind}{number}")
+        under_way.release()
 
     async def story():
         async with fleet(50, broker.port, [*answers]) as devices, asyncio.TaskGroup() as group:
@@ -54,6 +58,7 @@ def test_fifty_devices_of_which_some_are_always_in_trouble(mesh, seed) -> None:
                     if len(troubled) > 7:
                         troubled[-8].become("up")
                 for kind in answers if number % 4 == 0 else ("safe", "once"):
+                    await under_way.acquire()
                     group.create_task(call(kind, number))
                 await asyncio.sleep(0.01)  # the rate of calls
         return devices
@@ -71,6 +76,7 @@ def test_fifty_devices_of_which_some_are_always_in_trouble(mesh, seed) -> None:
             if answer.headers["edgewater-outcome"] in ("refused", "too-late"):
                 assert not runs
                 assert "retry-after" in answer.headers
+        print(f"figure: calls, {kind}: the longest took {max(one.took_s for one in found.values()):.2f} s")
     assert min(results["safe"], results["once"]) >= 0.99
     assert results["alone"] < 0.96
     assert clear["safe"] >= 0.999

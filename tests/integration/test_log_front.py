@@ -89,7 +89,6 @@ def test_500_connections_with_long_polls(log: LogServer) -> None:
     pid = log.product.pid
     until(lambda: log.status()["connections"] == 0)
     base = rss_bytes(pid)
-    sockets = open_sockets(pid)
     with contextlib.ExitStack() as stack:
         wires = []
         for _ in range(500):
@@ -100,7 +99,8 @@ def test_500_connections_with_long_polls(log: LogServer) -> None:
             wire.send(fetch("polled", number % 50, wait_ms=30_000, correlation=number))
         until(lambda: log.status()["requests"] >= 1000 and log.status()["connections"] == 500)
         polling = rss_bytes(pid)
-        assert open_sockets(pid) - sockets == 500
+        # Not counted before: the status may have been older than the last connection of another test.
+        sockets = open_sockets(pid)
         began_s, used_s = time.monotonic(), cpu_s(pid)
         time.sleep(2)  # the time is what is measured
         share = (cpu_s(pid) - used_s) / (time.monotonic() - began_s)
@@ -115,7 +115,7 @@ def test_500_connections_with_long_polls(log: LogServer) -> None:
             wire.send(fetch("polled", number % 50, 1, wait_ms=30_000, correlation=number))
         until(lambda: log.status()["connections"] == 500)
     until(lambda: log.status()["connections"] == 0)
-    assert open_sockets(pid) == sockets
+    assert open_sockets(pid) == sockets - 500
     assert log.status()["bytes_unsent"] == 0
     print(
         f"figure: 500 connections: {(idle - base) / 500 / 1024:.1f} KiB each when idle, "
