@@ -239,6 +239,6 @@ def _row(header: list[str], cells: list[str], delimiter: str) -> dict[str, str]:
 def _plain(cell: str, name: str, delimiter: str) -> str:
     if cell[:1] == "'" and cell[1:].startswith(_FORMULA):
         cell = cell[1:]
-    if delimiter != "," and name.endswith((".low", ".high")):
+    if delimiter == ";" and name.endswith((".low", ".high")):
         return cell.replace(",", ".")
     return cell

@@ -119,7 +119,7 @@ class TestSpreadsheets:
         "text",
         [
             "sep=;\r\ndevice;name;expected;T.high\r\npump-7;A\u2028B;No;80,5\r\n",
-            "Our pumps, 2026\n\nDevice\tName\tExpected\tT.High\t\npump-7\tA\u2028B\tFALSE\t80,5\t\n\t\t\t\t\n",
+            "Our pumps, 2026\n\nDevice\tName\tExpected\tT.High\t\npump-7\tA\u2028B\tFALSE\t80.5\t\n\t\t\t\t\n",
             'name, "device", expected, T.high\r"A\u2028B", pump-7, 0, 80.5\rA\u2028B,pump-7,0,80.5',
         ],
     )
@@ -139,6 +139,7 @@ class TestSpreadsheets:
             ("device,site,Site\npump-7,north,south\n", ":1: the column 'site' is there twice"),
             ("device,site\npump-7,north\n,south\n", ":3: the line names no device"),
             ('device,site\npump-7,"north\nMAR-7,south\n', ":3: unexpected end of data"),
+            ("device\tt.high\npump-7\t1,000\n", "t.high='1,000' is no number"),
             ("name,site\npump-7,north\n", "no column device"),
         ],
     )
