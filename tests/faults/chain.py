@@ -20,7 +20,7 @@ from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services
 from tests.kit.wait import until
 
-__all__ = ["Chain", "check_end", "running_chain"]
+__all__ = ["FUNCTION", "Chain", "check_end", "running_chain"]
 
 FUNCTION = Path(__file__).with_name("known_rows.py")
 

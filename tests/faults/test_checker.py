@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import copy
 import shutil
+import signal
 import sqlite3
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -22,10 +24,13 @@ from edgewater.protocol.wire import decode_header
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from lake.tables.staging import Link
+from tests.faults.chain import FUNCTION
 from tests.kit.chaos_checker import LogFacts, SnapshotWatch, end_violations, snapshot_violations, spool_epochs
 from tests.kit.chaos_runs import CALLS_UNDER_WAY_MAX, RUNS_VARIABLE, WAVE, Run, RunWatch
 from tests.kit.lake_rows import START_US
+from tests.kit.processes import Product, edgewater
 from tests.kit.spooled import DEVICE, accepted, batch, open_spool
+from tests.kit.wait import until
 
 BATCHES = 4
 ROWS = 3
@@ -270,4 +275,23 @@ def test_rows_that_nobody_has_stored_are_found(tmp_path: Path, monkeypatch: pyte
         run.take(5)
     assert watch.lost_ends(tmp_path) == []
     run.take(5)
-    assert watch.lost_ends(tmp_path) == [f"run 0 of {DEVICE} made 95 rows, 10 have landed"]
+    made = 10 + 5 * (CALLS_UNDER_WAY_MAX + 1)
+    assert watch.lost_ends(tmp_path) == [f"run 0 of {DEVICE} made {made} rows, 10 have landed"]
+
+
+def test_the_most_that_a_killed_agent_takes_with_it_is_no_violation(embedded_mqtt, tmp_path: Path) -> None:
+    """The agent stands still until its function does too, and is killed: the worst case, which chaos seldom draws."""
+    runs = tmp_path / "runs"
+    command = edgewater(
+        "agent", "run", FUNCTION, "--device", DEVICE, "--mqtt", embedded_mqtt.url, "--dir", tmp_path,
+        "--run-dir", tmp_path / "run", "--ledger", "true",
+    )  # fmt: skip
+    environment = {RUNS_VARIABLE: str(runs / DEVICE)}
+    with Product(tmp_path / "run", f"agent-{DEVICE}", command, environment=environment) as agent:
+        until(lambda: agent.ready()["rows_accepted"], 30, "the first rows")
+        agent.signal(signal.SIGSTOP)
+        until(lambda: time.time() - (runs / DEVICE / "0").stat().st_mtime > 1, 30, "ten calls to be left out")
+        agent.kill()
+    watch = RunWatch()
+    assert watch.holes((row[0], row[5], row[6]) for row in ledger_rows(tmp_path / "spool.sqlite")) == []
+    assert watch.lost_ends(runs) == []
