@@ -355,5 +355,8 @@ def _disk(doing: str) -> Iterator[None]:
 def retry_of(error: OSError, what: str) -> RetryError:
     """The error to raise for a disk that refuses `what`."""
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return RetryError(f"{what}: no space left; free some space on the lake's disk ({error})")
+        # Without the file's name, which is new at each try: who waits tells a problem again when its text changes.
+        doing = what.rpartition("/")[0] or what
+        where = f" in {os.path.dirname(error.filename)}" if error.filename else ""
+        return RetryError(f"{doing}: no space left{where}; free some space on the lake's disk")
     return RetryError(f"{what} failed: {error}")

@@ -87,6 +87,7 @@ class Watching:
 
     def _watch(self) -> None:
         pause_s, published, since_s = self._pauses.shortest_s, 0, self._clock.monotonic_s()
+        told = ""
         while not self._is_over():
             try:
                 number = self._applier.apply()
@@ -95,7 +96,8 @@ class Watching:
                 elif self._clock.monotonic_s() - since_s > IDLE_S and self._applier.rest():
                     continue
             except RetryError as error:
-                _log.info("decided, and not applied yet: %s", error)
+                if str(error) != told:  # it is tried many times a second, and the disk may be full already
+                    _log.info("decided, and not applied yet: %s", told := str(error))
                 pause_s = self._pauses.longest_s
             self._over.wait(pause_s)
             pause_s = min(pause_s * 1.5, self._pauses.longest_s)

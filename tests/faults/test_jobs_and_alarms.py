@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import random
@@ -12,6 +13,8 @@ import pytest
 
 import lake
 from edgewater.status import read_status
+from tests.kit.chaos_disk import filled, small_disk
+from tests.kit.required import requires
 from tests.kit.running_stack import Running
 from tests.kit.wait import until
 
@@ -71,54 +74,84 @@ def modelled(rows):
     return {"sums": sums, "kept": sums, "finals": [*finals.items()], "totals": totals, "copies": copies}
 
 
-@pytest.mark.long
-@pytest.mark.timeout(400)
-def test_equal_to_the_model(tmp_path, seed) -> None:
-    """Each result and each alarm once; each message at least once, under one id."""
-    told, parts = tmp_path / "told.jsonl", ["worker", "worker-kinds", "alarms"] * 2
+@contextlib.contextmanager
+def equal_afterwards(folder):
+    """`edgewater up` on `data` in the folder. After the block each result and each alarm is there once, and each
+    message at least once, under one id."""
+    told = folder / "told.jsonl"
     for name, text in (("saw.py", FUNCTION), ("kinds.py", JOB), ("edgewater.toml", SETTINGS.format(told))):
-        (tmp_path / name).write_text(text)
-    files = [tmp_path / "saw.py", tmp_path / "kinds.py", "--config", tmp_path / "edgewater.toml"]
-    up, killed = Running(tmp_path / "data", *files, "--mqtt-port", "0", "--device", "mill"), set()
-
-    def status(part):
-        return read_status(up.directory / "run", part) or {}
+        (folder / name).write_text(text)
+    files = [folder / "saw.py", folder / "kinds.py", "--config", folder / "edgewater.toml"]
+    up, differing = Running(folder / "data", *files, "--mqtt-port", "0", "--device", "mill"), {}
 
     def messages():
         return {one["id"]: one for one in map(json.loads, told.read_text().split("\n")[:-1])}.values()
 
+    def equal(snapshot):
+        rows = snapshot.query("FROM readings ORDER BY ts").dicts()
+        wanted = modelled(rows) | {"edgewater_alarms": [(row["ts"], 10.0) for row in rows if row["value"] == 10]}
+        if not (wanted.keys() <= {*snapshot.tables, *snapshot.saved} and told.exists()):
+            return False
+        sql = "SELECT COLUMNS('^(ts|since)$'), value FROM {} ORDER BY 1"
+        found = {name: [tuple(row.values()) for row in snapshot.query(sql.format(name)).dicts()] for name in wanted}
+        wanted["sent"] = len(rows), len(wanted["edgewater_alarms"])
+        found["sent"] = (
+            sum("row" in one for one in messages()),
+            len({one["number"] for one in messages() if "event" in one}),
+        )
+        differing.clear()
+        differing.update({name: (found[name], wanted[name]) for name in wanted if found[name] != wanted[name]})
+        return not differing
+
     try:
-        up.start()
-        for part in random.Random(seed).sample(parts, len(parts)):
-            before = up.rows()
-            until(lambda: up.rows() > before + 10 and status(part).get("pid") not in {None, *killed}, 90, part)  # noqa: B023
-            killed.add(pid := status(part)["pid"])
-            os.kill(pid, signal.SIGKILL)
-        (tmp_path / "enough").touch()
-        here, differing = lake.open(up.directory), {}
-
-        def equal():
-            snapshot = here.snapshot()
-            rows = snapshot.query("FROM readings ORDER BY ts").dicts()
-            wanted = modelled(rows) | {"edgewater_alarms": [(row["ts"], 10.0) for row in rows if row["value"] == 10]}
-            if not wanted.keys() <= {*snapshot.tables, *snapshot.saved}:
-                return False
-            sql = "SELECT COLUMNS('^(ts|since)$'), value FROM {} ORDER BY 1"
-            found = {name: [tuple(row.values()) for row in snapshot.query(sql.format(name)).dicts()] for name in wanted}
-            wanted["sent"] = len(rows), len(wanted["edgewater_alarms"])
-            found["sent"] = (
-                sum("row" in one for one in messages()),
-                len({one["number"] for one in messages() if "event" in one}),
-            )
-            differing.clear()
-            differing.update({name: (found[name], wanted[name]) for name in wanted if found[name] != wanted[name]})
-            return not differing
-
-        try:
-            until(equal, 150, "all results", poll_s=1)
-        finally:
-            print(differing, up.said)
+        yield up.start()
+        (folder / "enough").touch()
+        with lake.open(up.directory) as here:
+            until(lambda: equal(here.snapshot()), 150, "all results", poll_s=1)
         assert max(Counter((one["number"], one["event"]) for one in messages() if "event" in one).values()) == 1
         assert up.interrupt() == 0
     finally:
+        print(differing, up.said)
         up.product.kill()
+
+
+def status(up, part):
+    """What this part of it says; empty before it has."""
+    return read_status(up.directory / "run", part) or {}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_equal_to_the_model(tmp_path, seed) -> None:
+    """Each part is killed twice, with new rows in between."""
+    parts, killed = ["worker", "worker-kinds", "alarms"] * 2, {None}
+    with equal_afterwards(tmp_path) as up:
+        for part in random.Random(seed).sample(parts, len(parts)):
+            before = up.rows()
+            until(lambda: up.rows() > before + 10 and status(up, part).get("pid") not in killed, 90, part)  # noqa: B023
+            killed.add(pid := status(up, part)["pid"])
+            os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_equal_to_the_model_after_a_full_disk(tmp_path) -> None:
+    """Job and alarms have rows to work on when the lake's disk is full: they say so, wait, and go on."""
+    requires("small-disk")
+    disk = tmp_path / "data" / "lake"
+    with small_disk(disk, "256m"), equal_afterwards(tmp_path) as up:
+        parts = ("alarms", "worker-kinds", "worker")
+        pids = {part: until(lambda: status(up, part).get("pid"), 60, part) for part in parts}  # noqa: B023
+        for part in parts[:2]:
+            os.kill(pids[part], signal.SIGSTOP)
+        before = up.rows()
+        until(lambda: up.rows() > before + 20, 90, "a whole tooth of the saw")
+        os.kill(pids["worker"], signal.SIGSTOP)
+        with filled(disk):
+            # One after the other, since what one clears away is room for the next.
+            for part, pid in pids.items():
+                os.kill(pid, signal.SIGCONT)
+                until(lambda: "no space left" in str(status(up, part)), 60, f"{part} to name the disk")  # noqa: B023
+        before = up.rows()
+        until(lambda: up.rows() > before + 20, 90, "rows after it")
+        assert {part: status(up, part)["pid"] for part in parts} == pids

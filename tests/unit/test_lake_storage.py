@@ -73,13 +73,13 @@ def test_a_data_file_is_made_once_with_its_folders(storage: DirectoryStorage) ->
 
 
 def test_a_full_disk_says_what_to_do(storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No space is an error to retry, with the next step, and nothing is published."""
+    """No space is an error to retry, with the next step and the same for each file, and nothing is published."""
 
     def full(descriptor: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(os, "fsync", full)
-    with pytest.raises(RetryError, match="free some space on the lake's disk"):
+    with pytest.raises(RetryError, match=r"^writing transactions: no space left; free some space on the lake's disk"):
         storage.create("transactions/x.json", b"content", "test")
     assert storage.read("transactions/x.json") is None
     assert storage.list(layout.STAGING) == []

@@ -89,8 +89,9 @@ class _Applier:
         return False
 
 
-def test_what_cannot_be_done_now_is_tried_again() -> None:
-    """RetryError does not end the watch; a lost lease does."""
+def test_what_cannot_be_done_now_is_tried_again(caplog: pytest.LogCaptureFixture) -> None:
+    """RetryError is told once and does not end the watch; a lost lease does."""
+    caplog.set_level("INFO")
     applier = _Applier()
     applier.error = RetryError("not now")
     watch = Watching(applier, SystemClock(), NEAR)
@@ -98,6 +99,7 @@ def test_what_cannot_be_done_now_is_tried_again() -> None:
     assert applier.reached.wait(5)
     applier.held = False
     until(lambda: watch._thread is None, 5)
+    assert caplog.text.count("not applied yet: not now") == 1
 
 
 def test_what_nobody_can_do_is_told_once(caplog: pytest.LogCaptureFixture) -> None:
