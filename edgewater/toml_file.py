@@ -13,8 +13,6 @@ it cannot be told, the place is the file).
 
 from __future__ import annotations
 
-import codecs
-import contextlib
 import re
 import tomllib
 from dataclasses import dataclass
@@ -22,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from .errors import SettingsError
+from .typed_text import decoded
 
 __all__ = ["TomlFile"]
 
@@ -42,7 +41,7 @@ class TomlFile:
     @classmethod
     def read(cls, path: Path) -> TomlFile:
         """Read the file; SettingsError names the file, the line where there is one, and what to do."""
-        text = _decoded(path, _read(path))
+        text = decoded(path, _read(path))
         try:
             return cls(path, text, tomllib.loads(text))
         except (ValueError, RecursionError) as error:  # TOMLDecodeError, and a number of more digits than Python reads
@@ -69,20 +68,6 @@ def _read(path: Path) -> bytes:
     except OSError as error:
         reason = error.strerror or type(error).__name__
         raise SettingsError(f"settings file {path} cannot be read: {reason}; check its owner and rights") from None
-
-
-def _decoded(path: Path, raw: bytes) -> str:
-    """The text: UTF-8, or what editors of Windows write, UTF-16 and the code page of Western Europe."""
-    try:
-        if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            return raw.decode("utf-16")
-        return raw.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        with contextlib.suppress(UnicodeDecodeError):
-            if b"\0" not in raw:
-                return raw.decode("cp1252")
-        line = raw.count(b"\n", 0, error.start) + 1
-        raise SettingsError(f"{path}:{line}: this is not UTF-8; save the file with that encoding") from None
 
 
 def _not_toml(path: Path, text: str, error: Exception) -> str:

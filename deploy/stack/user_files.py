@@ -3,8 +3,8 @@
     kinds_of(Path("boiler.py"))      {"function"}
 
 A file that calls `every`, `on_topic` or `on_stream` of Edgewater has functions, as has one with a WSGI application
-named `app` or `application`; one that calls `Job` has a job. What a file gets from helpers of its own cannot be seen
-here: `--functions` and `--jobs` say it. The loaders in the files' own processes have the last word.
+named `app` or `application`; one that calls `Job`, or ends in `.sql`, has a job. What a file gets from helpers of its
+own cannot be seen here: `--functions` and `--jobs` say it. The loaders in the files' own processes have the last word.
 """
 
 from __future__ import annotations
@@ -24,10 +24,12 @@ _APPLICATIONS = {"app", "application"}
 
 
 def parsed(file: Path, what: str = "") -> ast.Module:
-    """The source of a person's file; StopError when it is not there or no Python."""
+    """The Python in a person's file, of which a query has none; StopError when it is not there or no Python."""
     named = f"{what} file {file}".lstrip()
     if not file.is_file():
         raise StopError(f"{named} does not exist; check the path")
+    if _is_query(file):
+        return ast.Module([], [])
     try:
         with warnings.catch_warnings(action="ignore"):
             return ast.parse(file.read_bytes(), str(file))
@@ -41,6 +43,8 @@ def parsed(file: Path, what: str = "") -> ast.Module:
 def kinds_of(file: Path) -> set[str]:
     """`function`, `job` or both; StopError for a file that is neither, with what was looked for."""
     tree = parsed(file)
+    if _is_query(file):
+        return {"job"}
     names = _our_names(tree)
     calls = (_dotted(node.func) for node in ast.walk(tree) if isinstance(node, ast.Call))
     found = {names[called] for called in calls if called in names}
@@ -53,6 +57,10 @@ def kinds_of(file: Path) -> set[str]:
             f"yours, say which it is: --functions {file} or --jobs {file}"
         )
     return found
+
+
+def _is_query(file: Path) -> bool:
+    return file.suffix.lower() == ".sql"
 
 
 def _our_names(tree: ast.Module) -> dict[str, str]:

@@ -50,6 +50,7 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, RejectError, quoted
 from edgewater.protocol import streams
 from edgewater.protocol.names import check_stream
+from edgewater.typed_text import decoded
 from lake.layout import check_table_name
 from lake.snapshot import JOB_MEMORY, JOB_TABLES, WIDE
 from lake.tables.schema import KNOWN_TABLES
@@ -242,7 +243,7 @@ class Job:
             raise RejectError(f"job {self.name} has more than {QUERIES_MAX} queries; make it several jobs")
         frame = inspect.currentframe()
         line = frame.f_back.f_lineno if frame is not None and frame.f_back is not None else 0
-        text = query.read_text("utf-8") if isinstance(query, Path) else query
+        text = decoded(query, query.read_bytes()) if isinstance(query, Path) else query
         self.queries[name] = Query(text.strip().rstrip(";"), line, None if final is None else seconds_of(final), stored)
 
     @property

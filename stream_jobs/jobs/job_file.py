@@ -1,4 +1,5 @@
 """Loads a job file: a Python file with one `Job` at module level, and its folder on the import path as for a script.
+A file `usage.sql` with one SELECT is the job `usage` with that query as its table `usage`.
 
 **Delivery**: the file is read once, when its worker starts; a change counts from the next start on. Whatever is wrong
 with the file is a StopError with the file's line, before anything else starts.
@@ -13,8 +14,10 @@ import traceback
 import types
 from pathlib import Path
 
-from edgewater.errors import EdgewaterError, StopError
+from edgewater.errors import EdgewaterError, RejectError, StopError
 from edgewater.limits import MIB
+from edgewater.typed_text import decoded
+from lake.layout import check_table_name
 
 from .job import DEFAULT_JOB, Job
 from .queries import QueryError, check_queries
@@ -34,8 +37,11 @@ def load_job(path: Path | str = "") -> Job:
         return job
     file = Path(path)
     source = _read(file)
-    name, job = _only_job(file, source, _executed(file, source))
-    line = _lines(source).get(name)
+    if file.suffix.lower() == ".sql":
+        job, line = _of_query(file, source), None
+    else:
+        name, job = _only_job(file, source, _executed(file, source))
+        line = _lines(source).get(name)
     where = f"{file}:{line}" if line else str(file)
     if job.name == DEFAULT_JOB:
         raise StopError(f"{where}: the job is named {DEFAULT_JOB}, as Edgewater's own job; give it another name")
@@ -63,19 +69,29 @@ def _read(file: Path) -> bytes:
             raise StopError(
                 f"job file {file} has {size} bytes, the most is {FILE_BYTES_MAX}; keep data in files of its own"
             )
-        source = file.read_bytes()
+        return file.read_bytes()
     except FileNotFoundError:
         raise StopError(f"job file {file} does not exist; check the path") from None
     except OSError as error:
         raise StopError(f"job file {file} cannot be read: {error.strerror}; check the path") from None
+
+
+def _of_query(file: Path, source: bytes) -> Job:
+    text = decoded(file, source)
+    try:
+        job = Job(name := check_table_name(file.stem.lower()))
+        job.sql(name, text)
+    except RejectError as error:
+        raise StopError(f"{file}: the table is named after the file, and {error}") from None
+    job.queries[name] = job.queries[name]._replace(line=1)
+    return job
+
+
+def _executed(file: Path, source: bytes) -> types.ModuleType:
     if file.suffix != ".py":
         raise StopError(f"job file {file} is no Python file; give one that ends in .py")
     if file.stem in sys.stdlib_module_names or file.stem in _FOREIGN:
         raise StopError(f"job file {file} has the name of a module that others import; rename it, as my_{file.name}")
-    return source
-
-
-def _executed(file: Path, source: bytes) -> types.ModuleType:
     folder = str(file.resolve().parent)
     if folder not in sys.path:
         sys.path.insert(0, folder)

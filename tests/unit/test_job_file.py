@@ -10,8 +10,9 @@ import pyarrow as pa
 import pytest
 
 from edgewater.errors import StopError
+from edgewater.testing import JobKit
 from stream_jobs.jobs import default_job
-from stream_jobs.jobs.job import run_steps
+from stream_jobs.jobs.job import Job, run_steps
 from stream_jobs.jobs.job_file import FILE_BYTES_MAX, load_job
 
 GOOD = """from stream_jobs import Job
@@ -103,3 +104,33 @@ def test_files_that_cannot_be_one_are_refused(tmp_path: Path) -> None:
     for name in ("json.py", "lake.py"):
         with pytest.raises(StopError, match=f"has the name of a module that others import; rename it, as my_{name}"):
             load_job(_written(tmp_path, GOOD, name))
+
+
+QUERY = "-- Hot rooms\r\nSELECT value FROM readings WHERE name = 'Küche' AND value > 20; -- in °C\r\n"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+def test_a_query_is_a_job(tmp_path: Path, encoding: str) -> None:
+    """Of its file's name, however an editor has saved it; also as the file that `job.sql` is given."""
+    (file := tmp_path / "Hot.SQL").write_bytes(QUERY.encode(encoding))
+    (job := Job("other")).sql("hot", file)
+    assert load_job(file).name == "hot"
+    for kit in (JobKit(file), JobKit(job)):
+        kit.feed("readings", [{"name": "Küche", "value": 19.0}, {"name": "Küche", "value": 23.0}])
+        assert kit.tables["hot"].to_pylist() == [{"value": 23.0}]
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "said"),
+    [
+        ("my query.sql", QUERY, r"my query\.sql: the table is named after the file, and table name 'my query' is not"),
+        ("readings.sql", QUERY, "named after the file, and table readings is Edgewater's own"),
+        ("empty.sql", "-- nothing\n", r"empty\.sql:1: empty: 0 statements; a table is one SELECT"),
+        ("two.sql", "SELECT 1; SELECT 2", "2 statements"),
+        ("typo.sql", "SELECT vale FROM readings", r"typo\.sql:1: typo: .*vale"),
+    ],
+)
+def test_a_query_that_is_no_job(tmp_path: Path, name: str, text: str, said: str) -> None:
+    """One message with the file and the cause."""
+    with pytest.raises(StopError, match=said):
+        load_job(_written(tmp_path, text, name))

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from deploy.stack.up import Up, UpOptions
+from deploy.stack.up_options import sorted_files
 from deploy.stack.user_files import kinds_of
 from edgewater.errors import StopError
 
@@ -39,6 +40,13 @@ def test_what_a_file_is(tmp_path: Path, source: str, kinds: set[str]) -> None:
     file = tmp_path / "mine.py"
     file.write_text(source)
     assert kinds_of(file) == kinds
+
+
+def test_a_query_is_a_job(tmp_path: Path) -> None:
+    """By the end of its name, and not read as Python."""
+    (file := tmp_path / "means.sql").write_text("SELECT avg(value) FROM readings")
+    assert sorted_files(UpOptions(directory=tmp_path, files=(file,))).jobs == (file,)
+    assert sorted_files(UpOptions(directory=tmp_path, jobs=(file,))).jobs == (file,)
 
 
 @pytest.mark.parametrize(
