@@ -25,6 +25,7 @@ from typing import Any, Protocol
 import faust
 from aiokafka.errors import KafkaError  # type: ignore[import-untyped,unused-ignore]
 from faust.serializers import codecs
+from faust.tables import TableManager
 from faust.transport.drivers.aiokafka import Consumer, Transport
 from faust.types import TP
 from yarl import URL
@@ -179,6 +180,13 @@ class _LakeTransport(Transport):  # type: ignore[misc,unused-ignore]
     Consumer = _LakeConsumer
 
 
+class _NoTables(TableManager):  # type: ignore[misc,unused-ignore]
+    """Faust gives an application's tables a second to appear before it joins the group; there are none."""
+
+    async def sleep(self, *_: Any, **__: Any) -> None:
+        """Go on at once."""
+
+
 class _App(faust.App):  # type: ignore[misc,unused-ignore]
     """Faust's application, which keeps nothing on this machine."""
 
@@ -220,6 +228,8 @@ class FaustSource:
                 raise AssertionError(f"a record of {event.message.topic} came as an event")
 
         self._app.agent(topic, name="edgewater-take")(subscribe)
+        # Now, and not when the agent runs: a topic that comes after the first subscription waits 45 s for the next.
+        self._app.topics.add(topic)
 
         async def assigned(_: Any, assigned: set[TP], **__: Any) -> None:
             if not assigned:
@@ -291,6 +301,7 @@ def _app(settings: WorkerSettings, job: str) -> Any:
         stream_recovery_delay=0.0,
         stream_wait_empty=False,
         store="memory://",
+        TableManager=_NoTables,
         topic_allow_declare=False,
         topic_disable_leader=True,
         web_enabled=False,

@@ -14,6 +14,7 @@ from faust.exceptions import FaustError
 from faust.serializers import codecs
 from faust.transport.consumer import Consumer
 
+from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.worker.faust_source import FaustSource, _LakeConsumer, _Unread, remove_pickle
 from stream_jobs.worker.worker_settings import WorkerSettings
 
@@ -81,3 +82,16 @@ def test_only_one_module_imports_faust() -> None:
         "stream_jobs.jobs.job; sys.exit('faust' in sys.modules or 'aiokafka' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False).returncode == 0
+
+
+def test_the_group_is_joined_without_a_pause() -> None:
+    """Faust's second for tables takes no turn of the loop, and the topic is known before any agent runs."""
+
+    async def attached() -> None:
+        source = FaustSource(WorkerSettings(), "default")
+        source.attach(AsyncMock())
+        assert LOG_BATCHES in await source._app.topics._update_indices()
+        with pytest.raises(StopIteration):
+            source._app.tables.sleep(1.0).send(None)
+
+    asyncio.run(attached())
