@@ -27,7 +27,7 @@ from edgewater.status import StatusFile
 from lake.commits import Commits
 from lake.register import ALL, known_devices, register_version, registered
 from lake.snapshot import Snapshot
-from stream_jobs.following.stored_memory import StoredMemory
+from stream_jobs.following.stored_memory import ALARMS_JOB, StoredMemory
 from stream_jobs.jobs.job import DEFAULT_JOB
 
 from .alarm_table import ALARMS
@@ -53,7 +53,6 @@ FAILING = timedelta(minutes=5)
 """After so long a part that hears nothing, and a receiver that fails, are alarms themselves."""
 _LOOKS = 10
 """So many times in an interval it is looked whether rows have come."""
-_JOB = "edgewater_alarms"
 _PAST = timedelta(hours=1)
 """A first start judges readings from so long before."""
 _KEPT_S = 60.0
@@ -67,7 +66,7 @@ class AlarmProcess:
         self._file = file
         self._directory = directory
         self._lake = lake
-        self._stored = StoredMemory(lake, _JOB)
+        self._stored = StoredMemory(lake, ALARMS_JOB)
         self._sender = Sender()
         self._silences = Silences()
         self._stamp = file.stat().st_mtime_ns

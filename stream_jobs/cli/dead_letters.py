@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ from lake.cli.lake_command import add_command, opened_commits
 from lake.cli.lake_dead_letters import add_choice, add_dead_letter_commands, add_limit, chosen
 
 if TYPE_CHECKING:
+    from lake.transaction.log_state import ChainState
     from stream_jobs.dead_letters.replaying import Outcome
 
 __all__ = ["add_commands"]
@@ -83,12 +85,31 @@ def _replay(arguments: argparse.Namespace) -> int:
     def begin(written: Written) -> Replay:
         return Replay(jobs, mappings, settings.payload_bytes_max, here.check, written)
 
-    outcome = replay(here, letters, begin, dry_run=arguments.dry_run)
+    with here:
+        outcome = replay(here, letters, begin, dry_run=arguments.dry_run)
     _tell(outcome, dry_run=arguments.dry_run)
-    absent = sorted({job for job, _ in commits.chains()} - {job.name for job in jobs})
-    if absent and any(letter["job"] is None for letter in letters) and outcome.written:
-        print(f"no job had read some of these; {', '.join(absent)} did not get them now either, for want of --jobs")
+    if outcome.written:
+        _tell_of_jobs(commits.chains(), [job.name for job in jobs], letters)
     return 1 if outcome.left else 0
+
+
+def _tell_of_jobs(
+    chains: Mapping[tuple[str, int], ChainState], given: Sequence[str], letters: Sequence[Mapping[str, Any]]
+) -> None:
+    """Name the jobs whose tables do not follow by themselves."""
+    from stream_jobs.following.stored_memory import remembering
+    from stream_jobs.jobs.job import DEFAULT_JOB
+
+    absent = sorted({job for (job, _), chain in chains.items() if chain.topic_id}.difference(given))
+    if absent and any(letter["job"] is None for letter in letters):
+        print(f"no job had read some of these; {', '.join(absent)} did not get them now either, for want of --jobs")
+    # They take for new what has a higher seq than they have seen.
+    behind = remembering(job for job, _ in chains)
+    if behind and any(letter["job"] in (None, DEFAULT_JOB) and letter["seq"] is not None for letter in letters):
+        print(
+            f"{', '.join(behind)} may pass these rows by: `edgewater jobs rerun` brings them to steps with key=, and "
+            "any change of its text to a stored query"
+        )
 
 
 def _without_payload(letter: dict[str, Any]) -> dict[str, Any]:

@@ -7,7 +7,7 @@ that out at its commit, and loads what the first has stored.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -18,7 +18,7 @@ from lake.snapshot import JOB_MEMORY, Snapshot
 from lake.tables.schema import FOLD
 from lake.tables.staging import Link, Removal
 
-__all__ = ["GONE", "Entries", "StoredMemory"]
+__all__ = ["ALARMS_JOB", "GONE", "Entries", "StoredMemory", "remembering"]
 
 SCHEMA = pa.schema(
     [
@@ -32,9 +32,16 @@ SCHEMA = pa.schema(
 GONE = b""
 """The value that takes an entry away."""
 _TRIES_MAX = 20
+_CHAIN = "/memory"
+ALARMS_JOB = "edgewater_alarms"
 
 Entries = dict[str, bytes]
 """Of one step. An entry is its kind and JSON: `key ["pump","t"]`, or `seq ["pump",123]` for the last seq read."""
+
+
+def remembering(chains: Iterable[str]) -> list[str]:
+    """People's jobs that have a memory, by the names of a lake's chains."""
+    return sorted({name.removesuffix(_CHAIN) for name in chains if name.endswith(_CHAIN)} - {ALARMS_JOB})
 
 
 class StoredMemory:
@@ -43,7 +50,7 @@ class StoredMemory:
     def __init__(self, lake: Commits, job: str) -> None:
         self._lake = lake
         self._job = job
-        self._chain = f"{job}/memory"
+        self._chain = job + _CHAIN
         self._version = 0
         self.transaction = 0
 

@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
+import lake
 from edgewater import limits
+from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services, embedded_services
-from tests.kit.shards_chain import PARTITIONS, ShardsChain
+from tests.kit.shards_chain import PARTITIONS, ROWS, ShardsChain
 from tests.kit.wait import until
 
 CRASHES = {
@@ -19,6 +21,16 @@ CRASHES = {
     "real": ("bridge.move.out.after:9", "bridge.move.in.after:7"),
 }
 """Around OUT, between OUT and IN, around IN."""
+COUNTING = """
+from edgewater import Job
+
+job = Job("counting")
+
+@job.step(stream="readings", table="counts", key="device", state={"rows": 0})
+def counts(row, state):
+    state["rows"] += 1
+    return state
+"""
 
 
 @pytest.mark.long
@@ -60,10 +72,13 @@ def test_partitions_are_added_under_load_while_bridge_and_worker_are_killed(serv
 @pytest.mark.timeout(240)
 def test_a_paused_bridge_wakes_after_its_shards_moved_and_weights_even_the_fleet_out(tmp_path: Path) -> None:
     """One of two bridges is stopped (SIGSTOP) while the other moves every shard to one partition; awake, it follows and
-    harms nothing. `balance` then brings the heaviest partition near the mean, with two workers, one of them killed."""
+    harms nothing. `balance` then brings the heaviest partition near the mean, with two workers, one of them killed. A
+    step with a memory is given each row once through all that."""
+    (job := tmp_path / "counting.py").write_text(COUNTING)
     with embedded_services(tmp_path) as services, ShardsChain(services, tmp_path, devices=12) as chain:
         other = chain.beside(chain.bridge_named("bridge-2"))
         chain.beside(chain.worker_named("worker-2"))
+        chain.beside(Product(chain.run_dir, "counting", edgewater("worker", "run", "--job", job, "--lake", chain.lake)))
         until(lambda: (other.status() or {}).get("ready"), 30, "the other bridge")
         chain.bridge.signal(signal.SIGSTOP)
         chain.shards("move", "0-255", "--to", "1")
@@ -87,4 +102,9 @@ def test_a_paused_bridge_wakes_after_its_shards_moved_and_weights_even_the_fleet
         assert measured < 1.7, grown
         chain.quiet()
         rows = chain.check()
+        with lake.open(chain.lake) as here:
+            until(lambda: "counts" in (now := here.snapshot()).tables and now.rows("counts") >= rows, 60, "each count")
+            counted = here.query("SELECT device, list(rows ORDER BY rows) AS numbers FROM counts GROUP BY ALL").dicts()
+        wanted = {device.name: [*range(1, device.accepted * ROWS + 1)] for device in chain.devices}
+        assert {one["device"]: one["numbers"] for one in counted} == wanted
     print(f"figure: heaviest over mean {now:.2f} before, {then:.2f} planned, {measured:.2f} after; {rows} rows")

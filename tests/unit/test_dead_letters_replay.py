@@ -11,10 +11,13 @@ import pytest
 
 import lake
 from edgewater.cli import main as cli
+from edgewater.clock import SystemClock
 from edgewater.limits import EPOCH_FORGET_AFTER_S
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.wire import encode_close
+from lake.commits import open_commits
 from stream_jobs.bridge.dead_letter_records import encode_dead_letter
+from stream_jobs.following.follower import Follower
 from stream_jobs.jobs.appends import Appends
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
@@ -36,6 +39,16 @@ def high(rows):
 @job.step(stream="readings", table="seen")
 def seen(rows):
     return rows.select(["device", "seq"])
+"""
+_COUNTING = """
+from edgewater import Job
+
+job = Job("counting")
+
+@job.step(stream="readings", table="counts", key="device", state={"rows": 0})
+def counts(row, state):
+    state["rows"] += 1
+    return state
 """
 _MAPPINGS = """
 [[mappings]]
@@ -108,6 +121,25 @@ def test_the_step_that_failed_runs_again(world: World, capsys: pytest.CaptureFix
     high = sorted((row["seq"], row["value"]) for row in world.rows("readings") if row["value"] > 50)
     assert sorted((row["seq"], row["value"]) for row in world.rows("alerts")) == high
     assert (world.letters(), len(world.rows("seen")), len(world.rows("readings"))) == (0, 9, 9)
+
+
+def test_a_step_with_a_memory_gets_older_rows_by_a_rerun(world: World, capsys: pytest.CaptureFixture[str]) -> None:
+    """The second of three batches was put aside, and the step has read the third: the command says what to do."""
+    (file := world.folder / "counting.py").write_text(_COUNTING)
+    messages = [*_messages(3), encode_close(device="pi", epoch=epoch(), seq_last=3)]
+    again = Record(0, 4, NOW_US // 1000 + 2 * EPOCH_FORGET_AFTER_S * 1000, messages[1])
+    world.land([*records_of(0, messages), again], default_job)
+    with world.lake as here, here.transaction() as change:
+        change.delete("readings", "seq = 2")
+    with open_commits(world.folder / "lake") as commits:
+        Follower(commits, load_job(file), SystemClock()).look()
+    assert (world.letters(), len(world.rows("counts"))) == (1, 6)
+    assert world.replay("--all") == 0
+    said = capsys.readouterr().out
+    assert "counting may pass these rows by: `edgewater jobs rerun`" in said
+    assert "for want of --jobs" not in said
+    assert cli.main(["jobs", "rerun", str(file), "--dir", str(world.folder)]) == 0
+    assert sorted(row["rows"] for row in world.rows("counts")) == [*range(1, 10)]
 
 
 def test_where_there_is_none_nothing_is_replayed(world: World, capsys: pytest.CaptureFixture[str]) -> None:
