@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 from kafka import KafkaAdminClient
@@ -17,6 +18,14 @@ from tests.kit.wait import until
 from .matrix import rows_of
 
 _NUMBERS = itertools.count(1)
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """The clients here are other people's. One of kafka-python that is closed while it connects or writes leaves that
+    socket to the collector, and the warning would fail whichever test runs then."""
+    for item in items:
+        if item.path.parent == Path(__file__).parent:
+            item.add_marker(pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning"))
 
 
 @dataclass(frozen=True)
