@@ -97,7 +97,8 @@ class Watching:
                     continue
             except RetryError as error:
                 if str(error) != told:  # it is tried many times a second, and the disk may be full already
-                    _log.info("decided, and not applied yet: %s", told := str(error))
+                    told = str(error)
+                    _log.info("decided, and not applied yet: %s", told)
                 pause_s = self._pauses.longest_s
             self._over.wait(pause_s)
             pause_s = min(pause_s * 1.5, self._pauses.longest_s)

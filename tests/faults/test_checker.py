@@ -275,8 +275,7 @@ def test_rows_that_nobody_has_stored_are_found(tmp_path: Path, monkeypatch: pyte
         run.take(5)
     assert watch.lost_ends(tmp_path) == []
     run.take(5)
-    made = 10 + 5 * (CALLS_UNDER_WAY_MAX + 1)
-    assert watch.lost_ends(tmp_path) == [f"run 0 of {DEVICE} made {made} rows, 10 have landed"]
+    assert watch.lost_ends(tmp_path) == [f"run 0 of {DEVICE} made 195 rows, 10 have landed"]
 
 
 def test_the_most_that_a_killed_agent_takes_with_it_is_no_violation(embedded_mqtt, tmp_path: Path) -> None:

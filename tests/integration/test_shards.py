@@ -15,22 +15,13 @@ from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services, embedded_services
 from tests.kit.shards_chain import PARTITIONS, ROWS, ShardsChain
 from tests.kit.wait import until
+from tests.kit.worker_world import COUNTING_JOB
 
 CRASHES = {
     "embedded": ("bridge.move.out.before:3", "bridge.move.in.before:5"),
     "real": ("bridge.move.out.after:9", "bridge.move.in.after:7"),
 }
 """Around OUT, between OUT and IN, around IN."""
-COUNTING = """
-from edgewater import Job
-
-job = Job("counting")
-
-@job.step(stream="readings", table="counts", key="device", state={"rows": 0})
-def counts(row, state):
-    state["rows"] += 1
-    return state
-"""
 
 
 @pytest.mark.long
@@ -74,7 +65,7 @@ def test_a_paused_bridge_wakes_after_its_shards_moved_and_weights_even_the_fleet
     """One of two bridges is stopped (SIGSTOP) while the other moves every shard to one partition; awake, it follows and
     harms nothing. `balance` then brings the heaviest partition near the mean, with two workers, one of them killed. A
     step with a memory is given each row once through all that."""
-    (job := tmp_path / "counting.py").write_text(COUNTING)
+    (job := tmp_path / "counting.py").write_text(COUNTING_JOB)
     with embedded_services(tmp_path) as services, ShardsChain(services, tmp_path, devices=12) as chain:
         other = chain.beside(chain.bridge_named("bridge-2"))
         chain.beside(chain.worker_named("worker-2"))

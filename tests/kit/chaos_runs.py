@@ -21,14 +21,12 @@ from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 
-from edge_agent.functions.child import UNANSWERED_MAX
-
 __all__ = ["CALLS_UNDER_WAY_MAX", "RUNS_VARIABLE", "Run", "RunWatch"]
 
 RUNS_VARIABLE = "KNOWN_RUNS"
 """The folder for the files of one device's runs."""
-CALLS_UNDER_WAY_MAX = (UNANSWERED_MAX + 1) * 4
-"""The batches without an answer, and one that is gathered or waits to be sent, of at most four calls each."""
+CALLS_UNDER_WAY_MAX = 36
+"""The nine batches that docs/guarantees.md allows, of at most four calls each."""
 WAVE = "wave"
 """Row n of this series has the value n / 7: a number that takes all bits. Others have n."""
 

@@ -23,6 +23,7 @@ from stream_jobs.worker.batching import Record
 
 __all__ = [
     "ALL_MINE",
+    "COUNTING_JOB",
     "NAMES",
     "NOW_US",
     "Link",
@@ -37,6 +38,16 @@ __all__ = [
     "value_of",
 ]
 
+COUNTING_JOB = """
+from edgewater import Job
+
+job = Job("counting")
+
+@job.step(stream="readings", table="counts", key="device", state={"rows": 0})
+def counts(row, state):
+    state["rows"] += 1
+    return state
+"""
 NOW_US = 1_790_000_000_000_000
 NAMES = ("cpu", "memory", "disk")
 

@@ -24,7 +24,7 @@ from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.job_file import load_job
 from stream_jobs.worker.batching import Record
 from stream_jobs.worker.step import Phases, run_step
-from tests.kit.worker_world import ALL_MINE, NOW_US, epoch, readings_message, records_of
+from tests.kit.worker_world import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of
 
 _JOB = """
 import pyarrow.compute as pc
@@ -39,16 +39,6 @@ def high(rows):
 @job.step(stream="readings", table="seen")
 def seen(rows):
     return rows.select(["device", "seq"])
-"""
-_COUNTING = """
-from edgewater import Job
-
-job = Job("counting")
-
-@job.step(stream="readings", table="counts", key="device", state={"rows": 0})
-def counts(row, state):
-    state["rows"] += 1
-    return state
 """
 _MAPPINGS = """
 [[mappings]]
@@ -125,7 +115,7 @@ def test_the_step_that_failed_runs_again(world: World, capsys: pytest.CaptureFix
 
 def test_a_step_with_a_memory_gets_older_rows_by_a_rerun(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     """The second of three batches was put aside, and the step has read the third: the command says what to do."""
-    (file := world.folder / "counting.py").write_text(_COUNTING)
+    (file := world.folder / "counting.py").write_text(COUNTING_JOB)
     messages = [*_messages(3), encode_close(device="pi", epoch=epoch(), seq_last=3)]
     again = Record(0, 4, NOW_US // 1000 + 2 * EPOCH_FORGET_AFTER_S * 1000, messages[1])
     world.land([*records_of(0, messages), again], default_job)
