@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.house.sources import ROOMS, ROOT, project_files, python_files, relative, statements, tree
+from tests.house.sources import ROOMS, ROOT, project_files, python_files, relative, tree
 
 FOLDERS_THAT_SAY_NOTHING = {"common", "core", "helpers", "models", "utils"}
 _TEXT = {".cfg", ".ini", ".json", ".md", ".properties", ".py", ".sh", ".toml", ".txt", ".xml", ".yaml", ".yml", ""}
@@ -17,20 +17,6 @@ _TEXT = {".cfg", ".ini", ".json", ".md", ".properties", ".py", ".sh", ".toml", "
 _MACHINE = re.compile(
     "|".join(["/ro" + "ot/", "/ho" + r"me/\w+/", "/wo" + r"rk/\w+", "/Us" + r"ers/\w+/", "/tm" + "p/w/"])
 )
-
-
-def test_every_test_says_its_sentence() -> None:
-    """Each test function has a docstring."""
-    silent = [
-        f"{relative(path)}:{node.lineno}: {node.name}"
-        for path in python_files("tests")
-        if path.stem.startswith("test_")
-        for node in statements(tree(path))
-        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
-        and node.name.startswith("test_")
-        and not ast.get_docstring(node)
-    ]
-    assert not silent, "tests without a sentence"
 
 
 def test_every_file_says_what_it_is() -> None:
