@@ -11,24 +11,26 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-__all__ = ["PATIENCE", "until"]
+__all__ = ["DEADLINE_S", "PATIENCE", "until"]
 
 T = TypeVar("T")
 PATIENCE = float(os.environ.get("EDGEWATER_PATIENCE", "1"))
-"""How many times as long as it says each wait may take: several on a machine that runs more than its cores can."""
+"""The factor for every deadline. Raise it on a machine that runs more than its cores can."""
+DEADLINE_S = 60 * PATIENCE
+"""How long a test waits before it fails instead of hanging. A passing test never waits this long."""
 _PAUSE_MAX_S = 0.5
 
 
-def until(condition: Callable[[], T | None], timeout_s: float = 10.0, what: str = "", poll_s: float = 0.01) -> T:
+def until(condition: Callable[[], T | None], timeout_s: float | None = None, what: str = "", poll_s: float = 0.01) -> T:
     """Call `condition` until it returns something true, and return that.
 
     Between calls it pauses `poll_s` seconds, growing to at most 0.1, and longer than the call took, so that who waits
     leaves the processor to what is awaited. `what` completes "waited N s for ...".
 
-    Raises AssertionError after `timeout_s` times `PATIENCE`, with the last value; the condition is always tried at
-    least once.
+    Raises AssertionError with the last value after `DEADLINE_S`, or after `timeout_s` times `PATIENCE`. The condition
+    is always tried at least once.
     """
-    timeout_s *= PATIENCE
+    timeout_s = DEADLINE_S if timeout_s is None else timeout_s * PATIENCE
     deadline = time.monotonic() + timeout_s
     while True:
         began = time.monotonic()
