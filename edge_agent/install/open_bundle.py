@@ -1,7 +1,7 @@
 """Opens a bundle: one file with the agent for devices without a network. It is the bundle's own `__main__.py` too,
 so it imports the standard library only.
 
-    python3 edgewater-0.1.0-aarch64.pyz install --device pump-7 --mqtt mqtts://broker.example
+    python3 edgewater-0.2.0-aarch64.pyz install --device pump-7 --mqtt mqtts://broker.example
 
 **Delivery**: what does not have its checksum is not run. **Bounds**: wheels are unpacked into a temporary folder, and
 removed with it.
