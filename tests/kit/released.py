@@ -16,7 +16,8 @@ from pathlib import Path
 from edge_agent.install.program import running_program, write_wheel
 
 from .processes import ROOT, Product, python_module
-from .required import released_wheel, requires
+from .released_wheels import released_wheel
+from .required import requires
 
 __all__ = ["released_environment", "released_program", "run_by", "wheel_of"]
 

@@ -27,18 +27,15 @@ from .browser import HOW_TO_INSTALL, chromium
 from .moto_server import missing_moto
 from .old_clients import missing_clients
 from .postgres import missing_postgres
-from .processes import ROOT
+from .released_wheels import missing_history
 from .spark import missing_spark
 from .two_machines import missing_machines
 
-__all__ = ["MAY_SKIP", "allowed_skip", "own_network", "released_wheel", "requires", "strictness"]
+__all__ = ["MAY_SKIP", "allowed_skip", "own_network", "requires", "strictness"]
 
-RELEASED_VARIABLE = "EDGEWATER_RELEASED"
-"""The folder that has a folder with the wheel of each release; else it is looked for beside the checkout."""
-
-MAY_SKIP = frozenset({"mount-namespace", "own-network", "released-wheels", "small-disk", "tc-netem", "two-machines"})
+MAY_SKIP = frozenset({"mount-namespace", "own-network", "small-disk", "tc-netem", "two-machines"})
 """Parts that a machine may lack even where all is required: kernels and containers often forbid traffic control,
-namespaces and mounting, and wheels of releases are kept beside the project."""
+namespaces and mounting."""
 _REASON = "needs {part}: {missing}"
 
 
@@ -54,28 +51,6 @@ def mosquitto_binary() -> str | None:
 def own_network() -> list[str]:
     """What to write before a command to give it a network of its own, without a way out."""
     return ["unshare", "--net"] if os.geteuid() == 0 else ["unshare", "--map-root-user", "--net"]
-
-
-def _released() -> Path | None:
-    """The folder of released wheels."""
-    if named := os.environ.get(RELEASED_VARIABLE):
-        return Path(named)
-    # In a worktree the checkout is a folder deeper.
-    beside = (ROOT.parents[above] / "shared" / "released" for above in (0, 1))
-    return next((folder for folder in beside if folder.is_dir()), None)
-
-
-def released_wheel(commit: str) -> Path:
-    """The wheel of a release, after `requires("released-wheels")`."""
-    folder = _released()
-    assert folder is not None, "ask `requires` first"
-    (wheel,) = (folder / commit).glob("*.whl")
-    return wheel
-
-
-def _released_wheels() -> str:
-    found = _released()
-    return "" if found is not None and found.is_dir() else f"no folder ../shared/released, and no {RELEASED_VARIABLE}"
 
 
 def _kafka() -> str:
@@ -149,7 +124,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "own-network": _own_network,
     "postgresql": missing_postgres,
     "openssl": _openssl,
-    "released-wheels": _released_wheels,
+    "released-wheels": missing_history,
     "spark": missing_spark,
     "systemd-analyze": _systemd_analyze,
     "tc-netem": _traffic_control,

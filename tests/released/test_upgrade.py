@@ -18,7 +18,7 @@ from tests.kit.acknowledger import Acknowledger
 from tests.kit.played_systemd import PlayedSystemd
 from tests.kit.processes import python_module
 from tests.kit.released import released_environment, released_program, wheel_of
-from tests.kit.required import released_wheel
+from tests.kit.released_wheels import released_wheel
 from tests.kit.services import EmbeddedMqtt
 from tests.kit.wait import until
 
