@@ -133,7 +133,7 @@ def _of_text(value: str, numbers_in_text: bool) -> ReadingValue:
     if abs(number) < _EXACT_MAX:
         return ReadingValue(number, None)
     if _INTEGER.fullmatch(bare):
-        exact = math.isfinite(number) and int(number) == int(bare)
+        exact = math.isfinite(number) and int(abs(number)) == int(bare.lstrip("+-0"))
         return ReadingValue(number if math.isfinite(number) else None, None if exact else text)
     beyond = math.isinf(number) and "inf" not in bare.lower()
     return ReadingValue(None, text) if beyond else ReadingValue(number, None)

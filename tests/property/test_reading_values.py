@@ -57,6 +57,8 @@ def test_switches_are_1_and_0_in_any_case(word: str, data: st.DataObject, blank:
 @example("1_000", True)
 @example("٣", True)
 @example("0x1f", True)
+@example("0\x1f", True)  # `str.strip` takes this separator for white space, and `float` does not
+@example("0" * 5000 + "9007199254740993", True)  # `int` refuses so many digits
 def test_a_text_is_kept_as_it_is_or_is_a_number(value: str, numbers: bool) -> None:
     """Nothing between the two: `1_000` is a text, though Python reads a number."""
     found = reading_value(value, numbers_in_text=numbers)
@@ -66,7 +68,7 @@ def test_a_text_is_kept_as_it_is_or_is_a_number(value: str, numbers: bool) -> No
         assert value.strip().lower() in ("", "nan")
     elif value.strip().lower() not in ("true", "on", "yes", "false", "off", "no"):
         assert numbers
-        assert found.number == float(value)
+        assert found.number == float(value.strip())
 
 
 @pytest.mark.parametrize(
