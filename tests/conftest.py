@@ -24,14 +24,22 @@ from tests.kit.mosquitto import Mosquitto
 from tests.kit.moto_server import Moto
 from tests.kit.processes import Product
 from tests.kit.required import allowed_skip, requires, strictness
+from tests.kit.seeds import SEED_VARIABLE, current_seed, ignore_source_constants
 from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Kafka, Services, embedded_services, real_services
 from tests.kit.wait import PATIENCE
 
-# No deadline: a shared machine pauses; no example database: a failure prints how to repeat itself instead.
+# There is no deadline, because a shared machine pauses, and no example database, because it would carry state from
+# run to run. Hypothesis's own profile for CI=true would ignore the seed.
 settings.register_profile(
-    "edgewater", deadline=None, database=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
+    "edgewater",
+    deadline=None,
+    database=None,
+    derandomize=False,
+    print_blob=True,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("edgewater")
+ignore_source_constants()
 
 # A shell starts background jobs with SIGINT ignored, and what a test starts would inherit that and not hear Ctrl-C.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -47,8 +55,24 @@ if "TMPDIR" not in os.environ and _MEMORY.is_dir() and shutil.disk_usage(_MEMORY
 _REAL_FIXTURES = frozenset({"mosquitto", "kafka", "kafka_session", "moto"})
 _CHOICES = ("any_log", "bootstrap", "services")
 """Fixtures with a parameter that says which services they start."""
-_SEED = pytest.StashKey[int]()
 _BAD_SKIPS = pytest.StashKey[list[str]]()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Give Hypothesis the seed of this run, before its plugin reads the option."""
+    if config.option.hypothesis_seed is None:
+        config.option.hypothesis_seed = str(current_seed())
+
+
+def pytest_report_header() -> str:
+    return f"seed: {SEED_VARIABLE}={current_seed()}"
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Run a test that is marked `seeds(...)` with each of those seeds, as well as with the seed of this run."""
+    if marker := metafunc.definition.get_closest_marker("seeds"):
+        metafunc.parametrize("seed", [pytest.param(current_seed(), id="current"), *marker.args])
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -78,11 +102,10 @@ def _nobody_watches(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Iterator[None]:
-    """A failed test that used the `seed` fixture says how to repeat it; a skip is checked where all is required."""
+    """Say how to repeat a failed test, and record the skips that EDGEWATER_REQUIRE=all forbids."""
     report = yield
-    seed = item.stash.get(_SEED, None)
-    if seed is not None and report.failed:
-        report.sections.append(("seed", f"repeat with: EDGEWATER_SEED={seed} pytest {item.nodeid!r}"))
+    if report.failed:
+        report.sections.append(("seed", f"repeat with: {SEED_VARIABLE}={current_seed()} pytest {item.nodeid!r}"))
     if report.skipped and not hasattr(report, "wasxfail") and strictness() == "all":
         reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else str(report.longrepr)
         if not allowed_skip(reason):
@@ -136,12 +159,15 @@ def executed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def seed(request: pytest.FixtureRequest) -> int:
-    """A seed for this test: EDGEWATER_SEED, or a new one that a failure prints."""
-    text = os.environ.get("EDGEWATER_SEED", "")
-    value = int(text) if text else random.SystemRandom().randrange(2**32)
-    request.node.stash[_SEED] = value
-    return value
+def seed() -> int:
+    """The seed of this run (see `tests.kit.seeds`)."""
+    return current_seed()
+
+
+@pytest.fixture(autouse=True)
+def _seed_global_random() -> None:
+    """Make the product's jitter and random choices repeat in tests that run it in their own process."""
+    random.seed(current_seed())
 
 
 @pytest.fixture

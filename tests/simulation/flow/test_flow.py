@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from typing import Any
@@ -32,14 +31,12 @@ def quiet() -> Iterator[None]:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, PARTS))])
-def test_seeds(part: int, together: Callable[[Any], list[Any]]) -> None:
-    """Whatever is lost, doubled, cut, killed, paused, torn, rewound, copied, moved or deleted. The same seeds in each
-    run, unless EDGEWATER_SEED says where to begin; `make simulate` is for new ones."""
+def test_seeds(part: int, seed: int, together: Callable[[Any], list[Any]]) -> None:
+    """Whatever is lost, doubled, cut, killed, paused, torn, rewound, copied, moved or deleted."""
     totals = Totals()
-    first = int(os.environ.get("EDGEWATER_SEED") or 0)
     failure = ""
     with patched():
-        for each in range(first + part * (SEEDS // PARTS), first + (part + 1) * (SEEDS // PARTS)):
+        for each in range(seed + part * (SEEDS // PARTS), seed + (part + 1) * (SEEDS // PARTS)):
             kind, events = plan_of(each)
             result = run(kind, events)
             totals.add(result)
@@ -47,7 +44,7 @@ def test_seeds(part: int, together: Callable[[Any], list[Any]]) -> None:
                 failure = f"make simulate SEEDS=1 SEED={each}\n{shrunk(result, kind)}"
                 break
     if parts := together(asdict(totals)):
-        print(f"figure: whole flow: {Totals.of(parts)} (first seed {first})")
+        print(f"figure: whole flow: {Totals.of(parts)} (first seed {seed})")
     assert not failure, failure
 
 
