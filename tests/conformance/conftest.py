@@ -61,7 +61,7 @@ def _wait_for_coordinator(bootstrap: str) -> None:
             return False
 
     try:
-        until(coordinates, 30, "the group coordinator")
+        until(coordinates, what="the group coordinator")
     finally:
         admin.close()
 

@@ -9,7 +9,7 @@ from typing import Any
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer
 from kafka.admin import NewTopic
 
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .conftest import Log
 
@@ -38,7 +38,7 @@ def made(admin: KafkaAdminClient, name: str, partitions: int = 1, **configs: str
     """A topic with settings (underscores stand for dots), once everybody knows it."""
     topic_configs = {key.replace("_", "."): value for key, value in configs.items()}
     admin.create_topics([NewTopic(name, partitions, 1, topic_configs=topic_configs)])
-    admin.wait_for_topics([name], timeout_ms=10_000)
+    admin.wait_for_topics([name], timeout_ms=DEADLINE_S * 1000)
     return name
 
 
@@ -59,7 +59,7 @@ def values_of(consumer: KafkaConsumer, count: int) -> list[Any]:
             found.extend(records)
         return len(found) >= count
 
-    until(enough, 20, f"{count} records")
+    until(enough, what=f"{count} records")
     return found
 
 
@@ -74,7 +74,7 @@ def group_member(log: Log, topic: str, group: str, **options: Any) -> KafkaConsu
         "session_timeout_ms": 30_000, "heartbeat_interval_ms": 500, "metadata_max_age_ms": 1_000,
     }  # fmt: skip
     consumer = KafkaConsumer(**{**defaults, **options})
-    until(lambda: consumer.partitions_for_topic(topic), 20, "the topic's metadata")
+    until(lambda: consumer.partitions_for_topic(topic), what="the topic's metadata")
     consumer.subscribe([topic])
     return consumer
 
@@ -86,4 +86,4 @@ def has(consumer: KafkaConsumer, partitions: int) -> None:
         consumer.poll(100)
         return len(consumer.assignment()) == partitions
 
-    until(assigned, 30, f"{partitions} partitions")
+    until(assigned, what=f"{partitions} partitions")

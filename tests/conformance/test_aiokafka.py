@@ -10,7 +10,7 @@ from aiokafka import errors as aiokafka_errors
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic
 from aiokafka.structs import OffsetAndMetadata
 
-from tests.kit.wait import PATIENCE
+from tests.kit.wait import DEADLINE_S
 
 from .conftest import Log
 from .matrix import shows
@@ -39,7 +39,7 @@ def test_two_members_read_all_between_them(any_log: Log, fresh: Fresh) -> None:
         consumers = [AIOKafkaConsumer(name, **options, enable_auto_commit=False) for _ in range(2)]
         for consumer in consumers:
             await consumer.start()
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(DEADLINE_S):
             while {len(consumer.assignment()) for consumer in consumers} != {2}:
                 await asyncio.gather(*(consumer.getmany(timeout_ms=100) for consumer in consumers))
         async with AIOKafkaProducer(bootstrap_servers=any_log.bootstrap, enable_idempotence=True) as producer:
@@ -47,7 +47,7 @@ def test_two_members_read_all_between_them(any_log: Log, fresh: Fresh) -> None:
                 await producer.send_and_wait(name, b"%d" % number, partition=number % 4)
         seen: list[int] = []
         members: set[int] = set()
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(DEADLINE_S):
             while len(seen) < 200:
                 for index, consumer in enumerate(consumers):
                     for records in (await consumer.getmany(timeout_ms=100)).values():
@@ -87,7 +87,7 @@ def test_a_seek_reads_again(any_log: Log, fresh: Fresh) -> None:
         for _ in range(2):
             consumer.seek(partition, 10)
             found: list[tuple[int, bytes]] = []
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(DEADLINE_S):
                 while len(found) < 20:
                     records = (await consumer.getmany(partition, timeout_ms=200)).get(partition, [])
                     found += [(record.offset, record.value) for record in records]
@@ -126,11 +126,11 @@ def test_the_admin_client(any_log: Log, fresh: Fresh) -> None:
             assert {key: (each.offset, each.metadata) for key, each in offsets.items()} == {partition: (3, "note")}
             await admin.create_partitions({name: NewPartitions(3)})
             # Kafka's node hears of changes from its controller, after they are answered.
-            async with asyncio.timeout(10 * PATIENCE):
+            async with asyncio.timeout(DEADLINE_S):
                 while len((await admin.describe_topics([name]))[0]["partitions"]) < 3:  # noqa: ASYNC110 - it tells nobody
                     await asyncio.sleep(0.05)
             await admin.delete_topics([name])
-            async with asyncio.timeout(10 * PATIENCE):
+            async with asyncio.timeout(DEADLINE_S):
                 while name in await admin.list_topics():  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
         finally:
@@ -148,7 +148,7 @@ def test_transactions(any_log: Log, fresh: Fresh, outcome: str) -> None:
         await made(any_log, name, 1)
         producer = AIOKafkaProducer(bootstrap_servers=any_log.bootstrap, transactional_id=fresh("t"))
         try:
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(DEADLINE_S):
                 await producer.start()
                 async with producer.transaction():
                     await producer.send_and_wait(name, b"x", partition=0)

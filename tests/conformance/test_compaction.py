@@ -22,7 +22,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetad
 from kafka import errors as kafka_errors
 from kafka.admin import NewTopic
 
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .conftest import Log
 
@@ -45,10 +45,10 @@ def eager(any_log: Log) -> Log:
     if any_log.kind == "kafka":
         confluent = AdminClient({"bootstrap.servers": any_log.bootstrap})
         entry = ConfigEntry("log.cleaner.backoff.ms", "200", incremental_operation=AlterConfigOpType.SET)
-        for node in confluent.list_topics(timeout=20).brokers:
+        for node in confluent.list_topics(timeout=DEADLINE_S).brokers:
             resource = ConfigResource(ResourceType.BROKER, str(node), incremental_configs=[entry])
             for future in confluent.incremental_alter_configs([resource]).values():
-                future.result(20)
+                future.result(DEADLINE_S)
     return any_log
 
 
@@ -71,7 +71,7 @@ def producer(eager: Log) -> Iterator[KafkaProducer]:
 def made(admin: KafkaAdminClient, name: str) -> str:
     """A compacted topic, once everybody knows it."""
     admin.create_topics([NewTopic(name, 1, 1, topic_configs=dict(COMPACTED))])
-    admin.wait_for_topics([name], timeout_ms=10_000)
+    admin.wait_for_topics([name], timeout_ms=DEADLINE_S * 1000)
     return name
 
 
@@ -90,7 +90,7 @@ def from_offset(log: Log, name: str, offset: int) -> Found:
                 found.update({record.offset: (record.key, record.value) for record in records})
             return bool(consumer.position(partition) >= end)
 
-        until(complete, 20, f"the end of {name} from {offset}")
+        until(complete, what=f"the end of {name} from {offset}")
         return found
     finally:
         consumer.close()
@@ -110,7 +110,7 @@ def from_offset_confluent(log: Log, name: str, offset: int, last: int) -> Found:
                 found[message.offset()] = (message.key(), message.value())
             return last in found
 
-        until(complete, 20, f"offset {last} of {name}")
+        until(complete, what=f"offset {last} of {name}")
         return found
     finally:
         consumer.close()
@@ -158,7 +158,7 @@ def test_the_last_value_of_each_key_stays(
         assert last_values.items() - found.items() <= {(200, (b"k0", None)), (201, (b"k1", None))}
         return min(found) >= first_kept
 
-    until(compacted, 60, "compaction", 0.2)
+    until(compacted, what="compaction", poll_s=0.2)
     rest = from_offset(log, name, 0)
     for offset in (1, stands, first_kept - 1):
         assert from_offset(log, name, offset) == rest
@@ -168,7 +168,7 @@ def test_the_last_value_of_each_key_stays(
     standing = KafkaConsumer(bootstrap_servers=log.bootstrap, group_id=group, enable_auto_commit=False)
     standing.assign([TopicPartition(name, 0)])
     assert standing.position(TopicPartition(name, 0)) == stands, "a committed offset stays valid"
-    records = until(lambda: standing.poll(200), 20, "the next record").popitem()[1]
+    records = until(lambda: standing.poll(200), what="the next record").popitem()[1]
     assert records[0].offset == first_kept
     standing.close()
 
@@ -177,7 +177,7 @@ def test_the_last_value_of_each_key_stays(
     def forgotten() -> bool:
         return not {b"k0", b"k1"} & {key for key, _ in from_offset(log, name, 0).values()}
 
-    until(forgotten, 60, "the tombstones to go", 0.2)
+    until(forgotten, what="the tombstones to go", poll_s=0.2)
     assert max(from_offset(log, name, 0)) == end
 
 

@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .conftest import Log
 from .matrix import shows
@@ -22,8 +22,8 @@ def made(log: Log, name: str, partitions: int = 1, **configs: str) -> str:
     """A topic with settings (underscores stand for dots)."""
     admin = AdminClient({"bootstrap.servers": log.bootstrap})
     config = {key.replace("_", "."): value for key, value in configs.items()}
-    admin.create_topics([NewTopic(name, partitions, 1, config=config)])[name].result(20)
-    until(lambda: len(admin.list_topics(name, timeout=5).topics[name].partitions) == partitions, 10)
+    admin.create_topics([NewTopic(name, partitions, 1, config=config)])[name].result(DEADLINE_S)
+    until(lambda: len(admin.list_topics(name, timeout=DEADLINE_S).topics[name].partitions) == partitions)
     return name
 
 
@@ -35,7 +35,7 @@ def sent(log: Log, topic: str, values: list[bytes], **options: Any) -> list[Any]
         producer.produce(
             topic, value, partition=0, on_delivery=lambda error, message: reports.append(error or message.offset())
         )
-    assert producer.flush(30) == 0
+    assert producer.flush(DEADLINE_S) == 0
     return reports
 
 
@@ -50,7 +50,7 @@ def read(log: Log, topic: str, count: int) -> list[Any]:
         return len(found) >= count
 
     try:
-        until(enough, 20, f"{count} messages")
+        until(enough, what=f"{count} messages")
     finally:
         consumer.close()
     return found
@@ -88,12 +88,12 @@ def test_topics_that_cannot_be(any_log: Log, fresh: Fresh) -> None:
         (NewTopic(fresh("bad"), 1, 5), KafkaError.INVALID_REPLICATION_FACTOR),
     ):
         with pytest.raises(KafkaException) as raised:
-            admin.create_topics([topic])[topic.topic].result(20)
+            admin.create_topics([topic])[topic.topic].result(DEADLINE_S)
         assert raised.value.args[0].code() == code
-    admin.create_partitions([NewPartitions(name, 3)])[name].result(20)
-    until(lambda: len(admin.list_topics(name, timeout=5).topics[name].partitions) == 3, 10)
-    admin.delete_topics([name])[name].result(20)
-    until(lambda: name not in admin.list_topics(timeout=5).topics, 10)
+    admin.create_partitions([NewPartitions(name, 3)])[name].result(DEADLINE_S)
+    until(lambda: len(admin.list_topics(name, timeout=DEADLINE_S).topics[name].partitions) == 3)
+    admin.delete_topics([name])[name].result(DEADLINE_S)
+    until(lambda: name not in admin.list_topics(timeout=DEADLINE_S).topics)
 
 
 @shows("confluent-kafka 2.16", "group: commit, go on there, lag")
@@ -103,7 +103,7 @@ def test_a_group_goes_on_where_it_committed(any_log: Log, fresh: Fresh) -> None:
     producer = Producer({"bootstrap.servers": any_log.bootstrap})
     for number in range(20):
         producer.produce(name, b"%d" % number, partition=number % 2)
-    assert producer.flush(20) == 0
+    assert producer.flush(DEADLINE_S) == 0
     options = {
         "bootstrap.servers": any_log.bootstrap, "group.id": group, "auto.offset.reset": "earliest",
         "enable.auto.commit": False, "session.timeout.ms": 6000,
@@ -118,12 +118,12 @@ def test_a_group_goes_on_where_it_committed(any_log: Log, fresh: Fresh) -> None:
             seen.append(message)
         return len(seen) == 8
 
-    until(eight, 30, "8 messages")
+    until(eight, what="8 messages")
     for message in seen:
         first.commit(message, asynchronous=False)
-    committed = first.committed([TopicPartition(name, 0), TopicPartition(name, 1)], timeout=10)
+    committed = first.committed([TopicPartition(name, 0), TopicPartition(name, 1)], timeout=DEADLINE_S)
     assert sum(max(0, each.offset) for each in committed) == 8
-    assert first.get_watermark_offsets(TopicPartition(name, 0), timeout=10) == (0, 10)
+    assert first.get_watermark_offsets(TopicPartition(name, 0), timeout=DEADLINE_S) == (0, 10)
     first.close()
     second = Consumer(options)
     second.subscribe([name])
@@ -135,7 +135,7 @@ def test_a_group_goes_on_where_it_committed(any_log: Log, fresh: Fresh) -> None:
             rest.append(message.value())
         return len(rest) == 12
 
-    until(twelve, 30, "12 messages")
+    until(twelve, what="12 messages")
     second.close()
     assert sorted(map(int, [message.value() for message in seen] + rest)) == list(range(20))
 

@@ -23,7 +23,7 @@ from confluent_kafka.admin import (
     OffsetSpec,
 )
 
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .conftest import Log
 from .matrix import shows
@@ -36,8 +36,8 @@ PATIENCE_S = 3.0
 def made(log: Log, name: str) -> str:
     """A topic with some partitions."""
     admin = AdminClient({"bootstrap.servers": log.bootstrap})
-    admin.create_topics([NewTopic(name, PARTITIONS, 1)])[name].result(20)
-    until(lambda: len(admin.list_topics(name, timeout=5).topics[name].partitions) == PARTITIONS, 10)
+    admin.create_topics([NewTopic(name, PARTITIONS, 1)])[name].result(DEADLINE_S)
+    until(lambda: len(admin.list_topics(name, timeout=DEADLINE_S).topics[name].partitions) == PARTITIONS)
     return name
 
 
@@ -72,9 +72,9 @@ def test_cooperative_members(any_log: Log, fresh: Fresh) -> None:
     }  # fmt: skip
     events: list[tuple[str, list[int]]] = []
     first = member(any_log, name, group, events, **options)
-    until(lambda: have([first], 4), 20, "all partitions")
+    until(lambda: have([first], 4), what="all partitions")
     second = member(any_log, name, group, [], **options)
-    until(lambda: have([first, second], 2), 20, "two partitions each")
+    until(lambda: have([first, second], 2), what="two partitions each")
     given_up = [partition for event, partitions in events if event == "gave" for partition in partitions]
     kept = {each.partition for each in first.assignment()}
     assert len(given_up) == 2
@@ -89,16 +89,16 @@ def test_static_members(any_log: Log, fresh: Fresh) -> None:
     name, group = made(any_log, fresh("static")), fresh("group")
     options = {"group_instance_id": "one", "session_timeout_ms": 6000, "heartbeat_interval_ms": 300}
     first = member(any_log, name, group, [], **options)
-    until(lambda: have([first], 4), 20, "all partitions")
+    until(lambda: have([first], 4), what="all partitions")
     second = member(any_log, name, group, [], **options)
-    until(lambda: have([second], 4), 20, "all partitions again")
+    until(lambda: have([second], 4), what="all partitions again")
 
     def fenced() -> bool:
         message = first.poll(0.1)
         error = message.error() if message is not None else None
         return error is not None and error.code() == KafkaError._FATAL
 
-    until(fenced, 20, "a fatal error")
+    until(fenced, what="a fatal error")
     for consumer in (second, first):
         consumer.close()
 
@@ -123,25 +123,25 @@ def test_the_admin_client(any_log: Log, fresh: Fresh) -> None:
     producer = Producer({"bootstrap.servers": any_log.bootstrap})
     for number in range(10):
         producer.produce(name, b"%d" % number, partition=0)
-    assert producer.flush(20) == 0
+    assert producer.flush(DEADLINE_S) == 0
     admin, partition = AdminClient({"bootstrap.servers": any_log.bootstrap}), TopicPartition(name, 0)
     wanted = ConsumerGroupTopicPartitions(group, [TopicPartition(name, 0, 7)])
-    admin.alter_consumer_group_offsets([wanted])[group].result(20)
-    listed = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group].result(20)
+    admin.alter_consumer_group_offsets([wanted])[group].result(DEADLINE_S)
+    listed = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group].result(DEADLINE_S)
     assert [(each.partition, each.offset) for each in listed.topic_partitions] == [(0, 7)]
     consumer = member(any_log, name, group, [])
-    until(lambda: have([consumer], 4), 20, "all partitions")
-    described = admin.describe_consumer_groups([group])[group].result(20)
+    until(lambda: have([consumer], 4), what="all partitions")
+    described = admin.describe_consumer_groups([group])[group].result(DEADLINE_S)
     assert (described.state, len(described.members)) == (ConsumerGroupState.STABLE, 1)
     consumer.close()
-    assert group in [each.group_id for each in admin.list_consumer_groups().result(20).valid]
+    assert group in [each.group_id for each in admin.list_consumer_groups().result(DEADLINE_S).valid]
     for spec, offset in ((OffsetSpec.earliest(), 0), (OffsetSpec.latest(), 10)):
-        assert admin.list_offsets({partition: spec})[partition].result(20).offset == offset
+        assert admin.list_offsets({partition: spec})[partition].result(DEADLINE_S).offset == offset
     change = ConfigEntry("retention.ms", "1234", incremental_operation=AlterConfigOpType.SET)
     for future in admin.incremental_alter_configs(
         [ConfigResource("topic", name, incremental_configs=[change])]
     ).values():
-        future.result(20)
+        future.result(DEADLINE_S)
     (settings,) = admin.describe_configs([ConfigResource("topic", name)]).values()
-    assert settings.result(20)["retention.ms"].value == "1234"
-    admin.delete_consumer_groups([group])[group].result(20)
+    assert settings.result(DEADLINE_S)["retention.ms"].value == "1234"
+    admin.delete_consumer_groups([group])[group].result(DEADLINE_S)

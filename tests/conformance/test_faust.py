@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .conftest import Log
 from .kafka_python import made, producing
@@ -55,7 +55,7 @@ class Worker:
             self.process.kill()
         else:
             self.process.terminate()
-        return self.process.wait(30)
+        return self.process.wait(DEADLINE_S)
 
 
 class Story:
@@ -81,7 +81,7 @@ class Story:
             for _ in range(each):
                 self._producer.send(f"{self.name}-input", b"x", key=key.encode(), partition=number % PARTITIONS)
             self.sent[key] += each
-        self._producer.flush(20)
+        self._producer.flush(DEADLINE_S)
 
     def all_counted(self) -> bool:
         """Read on; whether every key's count is at least what was sent."""
@@ -112,7 +112,7 @@ class Story:
                 table.update({json.loads(record.key): int(record.value) for record in records})
             return all(self._output.position(partition) >= end for partition, end in ends.items())
 
-        until(read, 20, "the end of the changelog")
+        until(read, what="the end of the changelog")
         return table
 
     def close(self) -> None:
@@ -142,22 +142,22 @@ def story(any_log: Log, admin: KafkaAdminClient, fresh: Callable[[str], str], tm
 def test_two_workers_one_killed(story: Story) -> None:
     """Counts are exact while nobody is killed; after a kill none is missing, and the changelog has the same table."""
     first = story.start()
-    until(lambda: first.has(4), 40, "the first worker alone")
+    until(lambda: first.has(4), what="the first worker alone")
     story.send(30)
-    until(story.all_counted, 30, "counts of one worker")
+    until(story.all_counted, what="counts of one worker")
     second = story.start()
-    until(lambda: first.has(2) and second.has(2), 40, "two workers with half the partitions each")
+    until(lambda: first.has(2) and second.has(2), what="two workers with half the partitions each")
     story.send(30)
-    until(story.all_counted, 30, "counts of two workers")
+    until(story.all_counted, what="counts of two workers")
     assert story.counted == story.sent
     story.send(30)
     first.end(kill=True)
     story.send(30)
-    until(lambda: second.has(4), 40, "the second worker to take over")
-    until(story.all_counted, 30, "counts after the take-over")
+    until(lambda: second.has(4), what="the second worker to take over")
+    until(story.all_counted, what="counts after the take-over")
     assert second.end(kill=False) == 0, second.output.read_text("utf-8")[-4000:]
     # What counts again may still be on its way when everything has counted once.
-    until(story.all_read, 20, "the end of the output")
+    until(story.all_read, what="the end of the output")
     # At least once: what was read since the last rebalance and not committed counts again, and only that.
     assert all(count <= story.sent[key] + 60 for key, count in story.counted.items()), story.counted
     assert story.changelog() == story.counted

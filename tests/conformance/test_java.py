@@ -11,6 +11,7 @@ import pytest
 
 from deploy.kafka.jars import class_path, java_command
 from tests.kit.required import requires
+from tests.kit.wait import DEADLINE_S
 
 from .conftest import Log
 from .matrix import shows
@@ -56,7 +57,7 @@ def classes(tmp_path_factory: pytest.TempPathFactory) -> Path:
     requires("jdk")
     folder = tmp_path_factory.mktemp("classes")
     sources = [str(PROGRAMS / f"{name}.java") for name in ("Conformance", "Groups")]
-    subprocess.run(["javac", "-cp", class_path(), "-d", str(folder), *sources], check=True, timeout=120)
+    subprocess.run(["javac", "-cp", class_path(), "-d", str(folder), *sources], check=True, timeout=2 * DEADLINE_S)
     return folder
 
 
@@ -67,7 +68,7 @@ def outcomes(classes: Path, program: str, log: Log, name: str) -> tuple[str, str
     done = subprocess.run(
         [java, "-XX:TieredStopAtLevel=1", "-Dlog4j2.level=OFF", "-cp", os.pathsep.join([str(classes), class_path()]),
          program, log.bootstrap, name],
-        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=150, check=False,
+        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=3 * DEADLINE_S, check=False,
     )  # fmt: skip
     return done.stdout, done.stderr[-4000:]
 

@@ -11,7 +11,7 @@ from kafka import errors as kafka_errors
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 
 from tests.kit.group_members import polled, shares
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .conftest import Log
 from .kafka_python import consuming, group_member, has, made, producing, values_of
@@ -27,11 +27,11 @@ def test_topics(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     (described,) = admin.describe_topics([name])
     assert [part["partition_index"] for part in described["partitions"]] == [0, 1, 2]
     admin.create_partitions({name: NewPartitions(5)})
-    until(lambda: len(admin.describe_topics([name])[0]["partitions"]) == 5, 10)
+    until(lambda: len(admin.describe_topics([name])[0]["partitions"]) == 5)
     configs = admin.describe_configs([ConfigResource(ConfigResourceType.TOPIC, name)])["topic"][name]
     assert str(configs["max.message.bytes"]["value"]) == "12345"
     admin.delete_topics([name])
-    until(lambda: name not in admin.list_topics(), 10)
+    until(lambda: name not in admin.list_topics())
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_delete_records(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> 
         strict.assign([partition])
         strict.seek(partition, 3)
         with pytest.raises(kafka_errors.OffsetOutOfRangeError):
-            until(lambda: strict.poll(200), 10, "an error")
+            until(lambda: strict.poll(200), what="an error")
 
 
 @shows("kafka-python 3.0", "LogAppendTime")
@@ -167,7 +167,7 @@ def test_a_long_poll_ends_when_a_record_comes(any_log: Log, admin: KafkaAdminCli
         waiting = pool.submit(consumer.poll, 15_000)
         assert not waiting.done()
         producer.send(name, b"now", partition=0).get(20)
-        (records,) = waiting.result(10).values()
+        (records,) = waiting.result(DEADLINE_S).values()
     assert [record.value for record in records] == [b"now"]
 
 
@@ -177,16 +177,15 @@ def test_a_group_shares_and_takes_over(any_log: Log, admin: KafkaAdminClient, fr
     name, group = made(admin, fresh("shared"), 4), fresh("group")
     with polled(group_member(any_log, name, group)) as first:
         with polled(group_member(any_log, name, group)) as second:
-            until(lambda: shares([first, second]) == [2, 2], 30, "two partitions each")
+            until(lambda: shares([first, second]) == [2, 2], what="two partitions each")
             described = until(
                 lambda: (d := admin.describe_groups([group])[group])["group_state"] == "Stable" and d,
-                30,
-                "a stable group",
+                what="a stable group",
             )
             assert len(described["members"]) == 2
             assert admin.delete_groups([group])[group] == "NonEmptyGroupError"
-        until(lambda: len(first.assignment()) == 4, 30, "all partitions")
-    until(lambda: admin.describe_groups([group])[group]["group_state"] == "Empty", 10)
+        until(lambda: len(first.assignment()) == 4, what="all partitions")
+    until(lambda: admin.describe_groups([group])[group]["group_state"] == "Empty")
 
 
 @shows("kafka-python 3.0", "commits with metadata")

@@ -27,10 +27,10 @@ def test_three_members(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> N
     with ExitStack() as two, ExitStack() as third:
         members = [two.enter_context(polled(group_member(any_log, name, group))) for _ in range(2)]
         members.append(third.enter_context(polled(group_member(any_log, name, group))))
-        until(lambda: shares(members) == [2, 2, 2], 60, "two partitions each")
+        until(lambda: shares(members) == [2, 2, 2], what="two partitions each")
         assert set.union(*(each.assignment() for each in members)) == {TopicPartition(name, n) for n in range(6)}
         third.close()
-        until(lambda: shares(members[:2]) == [3, 3], 60, "three partitions each")
+        until(lambda: shares(members[:2]) == [3, 3], what="three partitions each")
 
 
 @shows("kafka-python 3.0", "cooperative-sticky group")
@@ -39,14 +39,13 @@ def test_cooperative_members(any_log: Log, admin: KafkaAdminClient, fresh: Fresh
     name, group = made(admin, fresh("cooperative"), 4), fresh("group")
     options = {"partition_assignment_strategy": [CooperativeStickyAssignor]}
     with polled(group_member(any_log, name, group, **options)) as first:
-        until(lambda: len(first.assignment()) == 4, 30, "all partitions")
+        until(lambda: len(first.assignment()) == 4, what="all partitions")
         with polled(group_member(any_log, name, group, **options)) as second:
-            until(lambda: shares([first, second]) == [2, 2], 30, "two partitions each")
+            until(lambda: shares([first, second]) == [2, 2], what="two partitions each")
             # Cooperative members agree in two rounds; between them the group has no protocol.
             until(
                 lambda: admin.describe_groups([group])[group]["protocol_data"] == "cooperative-sticky",
-                30,
-                "the second round to be over",
+                what="the second round to be over",
             )
 
 
@@ -61,7 +60,7 @@ def test_a_static_member_comes_back(any_log: Log, admin: KafkaAdminClient, fresh
     (member,) = admin.describe_groups([group])[group]["members"]
     assert member["group_instance_id"] == "one"
     with pytest.raises(kafka_errors.FencedInstanceIdError):
-        until(lambda: first.poll(100) and None, 10, "an error")
+        until(lambda: first.poll(100) and None, what="an error")
     for consumer in (first, second):
         consumer.close(autocommit=False)
 
@@ -85,7 +84,7 @@ def test_where_a_group_begins(any_log: Log, admin: KafkaAdminClient, fresh: Fres
         latest.close()
     strict = group_member(any_log, name, fresh("group"), auto_offset_reset="none")
     with pytest.raises(kafka_errors.NoOffsetForPartitionError):
-        until(lambda: strict.poll(100) and None, 20, "an error")
+        until(lambda: strict.poll(100) and None, what="an error")
     strict.close(autocommit=False)
     with consuming(any_log) as consumer:
         times = {at: consumer.offsets_for_times({partition: at})[partition] for at in (0, 1_001, 4_000, 4_001, 9_001)}

@@ -18,6 +18,7 @@ import pytest
 from deploy.kafka.jars import java_command
 from tests.kit.old_clients import JAVA_VERSIONS, PYTHON_LISTS, java_class_path, python_folder
 from tests.kit.required import requires
+from tests.kit.wait import DEADLINE_S
 
 from .conftest import Log
 from .matrix import shows
@@ -35,7 +36,7 @@ VERSIONS = {
 PYTHON = [(client, listed) for client, listed in VERSIONS if listed in (*PYTHON_LISTS, NOW)]
 FEATURE = "topic, idempotent records of every codec, group, commit"
 PROCESSES = 3
-TIMEOUT_S = 150
+TIMEOUT_S = 3 * DEADLINE_S
 
 
 def python_story(client: str, listed: str, bootstrap: str, name: str) -> dict[str, object]:
@@ -71,7 +72,7 @@ def classes(tmp_path_factory: pytest.TempPathFactory) -> Path:
     requires("jdk")
     folder = tmp_path_factory.mktemp("classes")
     command = ["javac", "--release", "11", "-cp", java_class_path(JAVA_VERSIONS[0]), "-d", str(folder)]
-    subprocess.run([*command, str(HERE / "java" / "OldClient.java")], check=True, timeout=60)
+    subprocess.run([*command, str(HERE / "java" / "OldClient.java")], check=True, timeout=DEADLINE_S)
     return folder
 
 
@@ -107,7 +108,7 @@ def show_java(test: Callable[..., None]) -> Callable[..., None]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(TIMEOUT_S + 60)
+@pytest.mark.timeout(240)
 @pytest.mark.parametrize(("client", "listed"), PYTHON)
 @show_python
 def test_python_clients(any_log: Log, stories: Stories, client: str, listed: str) -> None:
@@ -125,7 +126,7 @@ def test_python_clients(any_log: Log, stories: Stories, client: str, listed: str
 
 
 @pytest.mark.long
-@pytest.mark.timeout(TIMEOUT_S + 60)
+@pytest.mark.timeout(240)
 @pytest.mark.parametrize("version", JAVA_VERSIONS)
 @show_java
 def test_java_clients(any_log: Log, stories: Stories, version: str) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from stream_jobs.log.codec import SUPPORTED
+from tests.kit.wait import DEADLINE_S
 
 from .conftest import Log
 
@@ -23,7 +24,7 @@ def asked(log: Log, key: int, version: int, body: bytes = b"") -> bytes:
     """The answer to one request, without its length; empty when the connection is closed instead."""
     host, port = log.bootstrap.split(":")
     request = struct.pack(">hhih", key, version, 7, 4) + b"test" + body
-    with socket.create_connection((host, int(port)), timeout=20) as connection:
+    with socket.create_connection((host, int(port)), timeout=DEADLINE_S) as connection:
         connection.sendall(struct.pack(">i", len(request)) + request)
         received = b""
         while len(received) < 4 or len(received) < 4 + struct.unpack_from(">i", received)[0]:

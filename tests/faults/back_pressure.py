@@ -16,7 +16,7 @@ from edgewater.limits import BATCH_BYTES_MAX, MIB
 from tests.faults.chain import Chain
 from tests.kit.chaos_disk import filled
 from tests.kit.services import EmbeddedLog, Services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 __all__ = ["BOUNDS_MIB", "LAKE_DISK", "OPTIONS", "Peaks", "family", "stand_still"]
 
@@ -125,12 +125,16 @@ def stand_still(chain: Chain, services: Services, for_s: float) -> tuple[Peaks, 
     watch(2.0)
     with filled(chain.lake):
         watch(for_s / 2)
-        until(lambda: (look(), peaks.buffer_bytes >= BUFFER_BYTES_MAX)[1], 60, "a full buffer of the worker's")
+        until(lambda: (look(), peaks.buffer_bytes >= BUFFER_BYTES_MAX)[1], what="a full buffer of the worker's")
         log.signal(signal.SIGSTOP)
         try:
             watch(for_s / 2)
             waiting = chain.waiting_batches()
         finally:
             log.signal(signal.SIGCONT)
-    until(lambda: (peaks.sample(pids()), chain.revive(), chain.waiting_batches() < waiting / 10)[2], 120, "the backlog")
+    until(
+        lambda: (peaks.sample(pids()), chain.revive(), chain.waiting_batches() < waiting / 10)[2],
+        2 * DEADLINE_S,
+        "the backlog",
+    )
     return peaks, waiting

@@ -18,7 +18,7 @@ from edgewater.status import read_status
 from tests.kit.chaos_runs import RUNS_VARIABLE, RunWatch
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 __all__ = ["FUNCTION", "Chain", "check_end", "running_chain"]
 
@@ -90,14 +90,14 @@ class Chain:
             "--drain-timeout-s", "90", *self._options.get("agent", ()),
         )  # fmt: skip
         environment = {RUNS_VARIABLE: str(self.runs / device), **self.environment(device, "agent")}
-        return Product(self.run_dir, f"agent-{device}", command, environment=environment, end_timeout_s=100.0)
+        return Product(self.run_dir, f"agent-{device}", command, environment=environment, end_timeout_s=2 * DEADLINE_S)
 
     def start(self) -> None:
         """Start everything that is not running; returns when all is ready."""
         for product in (*self.products.values(), *self.agents.values()):
             product.start()
         for product in (*self.products.values(), *self.agents.values()):
-            product.ready(60)
+            product.ready()
 
     def revive(self) -> None:
         """Start the worker again when it ended by itself, as it may when the log dies under it (its supervisor's part);
@@ -138,17 +138,17 @@ class Chain:
         """Each device's spool."""
         return [self.directory / "agent" / device / "spool.sqlite" for device in self.devices]
 
-    def drain(self, timeout_s: float = 100.0) -> None:
+    def drain(self, timeout_s: float = 2 * DEADLINE_S) -> None:
         """SIGTERM every agent; each must end with status 0, its spool empty, within this time."""
         for agent in self.agents.values():
             # One that was started a moment ago would die of the signal instead of draining.
-            agent.ready(60)
+            agent.ready()
             agent.signal(signal.SIGTERM)
         for device, agent in self.agents.items():
             until(lambda agent=agent: (self.revive(), not agent.alive)[1], timeout_s, f"the end of {device}")
             assert agent.returncode == 0, f"{device} ended with {agent.returncode}:\n{agent.tail()}"
 
-    def landed(self, timeout_s: float = 90.0) -> Comparison:
+    def landed(self, timeout_s: float = 2 * DEADLINE_S) -> Comparison:
         """Wait until the lake holds each accepted row; the comparison, equal or not."""
         last: list[Comparison] = []
 

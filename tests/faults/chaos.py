@@ -36,7 +36,7 @@ from tests.kit.chaos_reader import SnapshotReader
 from tests.kit.link_proxy import LinkProxy
 from tests.kit.processes import ROOT, Product
 from tests.kit.services import Services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 __all__ = ["DECKS", "Chaos", "chaos_chain", "clock_jumps"]
 
@@ -45,7 +45,7 @@ _Told = tuple[str, Callable[[], bool]]
 PAUSE_S_MAX = 8.0
 FAULTS_A_STRETCH = 15
 """After so many, readers must see more rows before there are others: what meets nothing under way tests nothing."""
-PROGRESS_S = 90.0
+PROGRESS_S = 2 * DEADLINE_S
 SESSION_S = 2.0
 LINK_HOST = "127.0.0.2"
 CLOCK_JUMP_S_MAX = 366 * 86_400

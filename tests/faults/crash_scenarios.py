@@ -22,7 +22,7 @@ from tests.kit.chaos_points import CrashPoint
 from tests.kit.chaos_runs import RunWatch
 from tests.kit.processes import Product
 from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 __all__ = ["AT_START", "COVERED_BY", "PointsWorld", "covered_by", "points_world"]
 
@@ -64,8 +64,8 @@ TORN = ("log.recover.before_cut", "log.recover.cut")
 """Passed only with a torn record at the end of a segment, as power loss leaves it."""
 
 _PASS_S = 4.0
-_START_S = 120.0
-_LAND_S = 150.0
+_START_S = 2 * DEADLINE_S
+_LAND_S = 3 * DEADLINE_S
 
 OPTIONS = {
     "agent": ("--flush-interval-s", "0.1"),
@@ -255,7 +255,7 @@ def points_world(directory: Path) -> Iterator[PointsWorld]:
         try:
             chain.start()
             world = PointsWorld(chain)
-            until(lambda: (chain.revive(), world.look(), world.watch.rows)[2], 90, "the first rows")
+            until(lambda: (chain.revive(), world.look(), world.watch.rows)[2], 2 * DEADLINE_S, "the first rows")
             yield world
         finally:
             chain.stop()

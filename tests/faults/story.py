@@ -25,7 +25,7 @@ from tests.kit.chaos_disk import small_disk
 from tests.kit.chaos_reader import SnapshotReader
 from tests.kit.required import requires
 from tests.kit.services import Services, embedded_services, real_services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 __all__ = ["Story", "back_pressure", "chaos"]
 
@@ -33,8 +33,8 @@ DEVICES = [f"dev-{n}" for n in range(6)]
 LOUD_DEVICES = [f"loud-{n}" for n in range(8)]
 LOUD = Path(__file__).with_name("loud_rows.py")
 PAUSE_S = {"embedded": 0.25, "real": 0.6}
-_SETTLE_S = 120.0
-_DRAIN_S = 260.0
+_SETTLE_S = 2 * DEADLINE_S
+_DRAIN_S = 5 * DEADLINE_S
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ def _settled(chain: Chain) -> dict[str, Any]:
             found, since_s = now, time.monotonic()
         return "" not in now.values() and time.monotonic() > since_s + 2 * RETURN_S
 
-    until(stay, 60, "agents that stay")
+    until(stay, what="agents that stay")
     return found
 
 
@@ -53,7 +53,7 @@ def test_one_of_three_brokers_is_killed_under_load(tmp_path: Path, monkeypatch: 
     with Brokers(tmp_path) as brokers, EmbeddedLog(tmp_path / "log", tmp_path / "run") as log:
         services = Services(kind="real", directory=tmp_path, mqtt=cast("Any", brokers), log=log)
         with running_chain(services, tmp_path, DEVICES) as chain:
-            until(lambda: all(one.get("rows_durable") for one in _agents(chain).values()), 30, "rows of all devices")
+            until(lambda: all(one.get("rows_durable") for one in _agents(chain).values()), what="rows of all devices")
             at_start = _settled(chain)
             counts = Counter(at_start.values())
             victim = next(broker for broker in brokers.each if broker.url == counts.most_common(1)[0][0])
@@ -68,12 +68,12 @@ def test_one_of_three_brokers_is_killed_under_load(tmp_path: Path, monkeypatch: 
 
             flowing_s = []
             for device in theirs:
-                until(lambda device=device: flows(device), 30, f"{device} at another broker")  # type: ignore[misc]
+                until(lambda device=device: flows(device), what=f"{device} at another broker")  # type: ignore[misc]
                 flowing_s.append(time.monotonic() - killed_at)
             elsewhere = Counter(_agents(chain)[device]["connected"] for device in theirs)
             victim.start()
             back_at = time.monotonic()
-            until(lambda: all(_agents(chain)[device]["connected"] == victim.url for device in theirs), 60, "all back")
+            until(lambda: all(_agents(chain)[device]["connected"] == victim.url for device in theirs), what="all back")
             back_s = time.monotonic() - back_at
             chain.check_agents()
             chain.drain()

@@ -131,7 +131,7 @@ def test_a_broker_that_goes_and_comes(mesh) -> None:
             return (await caller.get("/f/once")).body
 
     broker.kill()
-    until(lambda: not started.ready()["ready"], 10, "the gateway to notice")
+    until(lambda: not started.ready()["ready"], what="the gateway to notice")
     assert b"reaches no MQTT broker" in asyncio.run(answer(0))
     broker.start()
     port_of(started)

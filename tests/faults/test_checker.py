@@ -287,9 +287,9 @@ def test_the_most_that_a_killed_agent_takes_with_it_is_no_violation(embedded_mqt
     )  # fmt: skip
     environment = {RUNS_VARIABLE: str(runs / DEVICE)}
     with Product(tmp_path / "run", f"agent-{DEVICE}", command, environment=environment) as agent:
-        until(lambda: agent.ready()["rows_accepted"], 30, "the first rows")
+        until(lambda: agent.ready()["rows_accepted"], what="the first rows")
         agent.signal(signal.SIGSTOP)
-        until(lambda: time.time() - (runs / DEVICE / "0").stat().st_mtime > 1, 30, "ten calls to be left out")
+        until(lambda: time.time() - (runs / DEVICE / "0").stat().st_mtime > 1, what="ten calls to be left out")
         agent.kill()
     watch = RunWatch()
     assert watch.holes((row[0], row[5], row[6]) for row in ledger_rows(tmp_path / "spool.sqlite")) == []

@@ -16,7 +16,7 @@ from edgewater.status import read_status
 from tests.kit.chaos_disk import filled, small_disk
 from tests.kit.required import requires
 from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 FUNCTION = """
 import itertools, pathlib
@@ -107,7 +107,7 @@ def equal_afterwards(folder):
         yield up.start()
         (folder / "enough").touch()
         with lake.open(up.directory) as here:
-            until(lambda: equal(here.snapshot()), 150, "all results", poll_s=1)
+            until(lambda: equal(here.snapshot()), 3 * DEADLINE_S, "all results", poll_s=1)
         assert max(Counter((one["number"], one["event"]) for one in messages() if "event" in one).values()) == 1
         assert up.interrupt() == 0
     finally:
@@ -128,7 +128,7 @@ def test_equal_to_the_model(tmp_path, seed) -> None:
     with equal_afterwards(tmp_path) as up:
         for part in random.Random(seed).sample(parts, len(parts)):
             before = up.rows()
-            until(lambda: up.rows() > before + 10 and status(up, part).get("pid") not in killed, 90, part)  # noqa: B023
+            until(lambda: up.rows() > before + 10 and status(up, part).get("pid") not in killed, 2 * DEADLINE_S, part)  # noqa: B023
             killed.add(pid := status(up, part)["pid"])
             os.kill(pid, signal.SIGKILL)
 
@@ -141,17 +141,17 @@ def test_equal_to_the_model_after_a_full_disk(tmp_path) -> None:
     disk = tmp_path / "data" / "lake"
     with small_disk(disk, "256m"), equal_afterwards(tmp_path) as up:
         parts = ("alarms", "worker-kinds", "worker")
-        pids = {part: until(lambda: status(up, part).get("pid"), 60, part) for part in parts}  # noqa: B023
+        pids = {part: until(lambda: status(up, part).get("pid"), what=part) for part in parts}  # noqa: B023
         for part in parts[:2]:
             os.kill(pids[part], signal.SIGSTOP)
         before = up.rows()
-        until(lambda: up.rows() > before + 20, 90, "a whole tooth of the saw")
+        until(lambda: up.rows() > before + 20, 2 * DEADLINE_S, "a whole tooth of the saw")
         os.kill(pids["worker"], signal.SIGSTOP)
         with filled(disk):
             # One after the other, since what one clears away is room for the next.
             for part, pid in pids.items():
                 os.kill(pid, signal.SIGCONT)
-                until(lambda: "no space left" in str(status(up, part)), 60, f"{part} to name the disk")  # noqa: B023
+                until(lambda: "no space left" in str(status(up, part)), what=f"{part} to name the disk")  # noqa: B023
         before = up.rows()
-        until(lambda: up.rows() > before + 20, 90, "rows after it")
+        until(lambda: up.rows() > before + 20, 2 * DEADLINE_S, "rows after it")
         assert {part: status(up, part)["pid"] for part in parts} == pids

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.kit.link_proxy import LinkProxy
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 HOST = "127.0.0.2"
 
@@ -42,7 +42,7 @@ def link() -> Iterator[LinkProxy]:
 @pytest.fixture
 def client(link: LinkProxy) -> Iterator[socket.socket]:
     """A connection through it."""
-    with socket.create_connection((HOST, link.port), timeout=10) as connection:
+    with socket.create_connection((HOST, link.port), timeout=DEADLINE_S) as connection:
         yield connection
 
 
@@ -63,8 +63,8 @@ def test_a_cut_resets_connections(client: socket.socket, link: LinkProxy) -> Non
     assert link.cut(1.0, random.Random(1)) == 1
     with pytest.raises(ConnectionError):
         _echo(client) or _echo(client)
-    until(lambda: link.connections == 0, 10, "the end of the connection")
-    with socket.create_connection((HOST, link.port), timeout=10) as again:
+    until(lambda: link.connections == 0, what="the end of the connection")
+    with socket.create_connection((HOST, link.port), timeout=DEADLINE_S) as again:
         assert _echo(again) == b"hello"
 
 
@@ -89,9 +89,9 @@ def test_half_open_means_silence_and_then_a_reset(client: socket.socket, link: L
     with socket.create_connection((HOST, link.port), timeout=0.1) as new:
         with pytest.raises(TimeoutError):
             _echo(new)
-        new.settimeout(10)
+        new.settimeout(DEADLINE_S)
         with pytest.raises(ConnectionError):
             _echo(new) or _echo(new)
-    client.settimeout(10)
+    client.settimeout(DEADLINE_S)
     with pytest.raises(ConnectionError):
         _echo(client) or _echo(client)

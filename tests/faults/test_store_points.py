@@ -12,6 +12,7 @@ from tests.kit.forked import run
 from tests.kit.moto_server import Moto
 from tests.kit.processes import python_module
 from tests.kit.store_writer import whole
+from tests.kit.wait import DEADLINE_S
 
 BUCKET = "points"
 POINTS = ("lake.probe.before_link:1", "lake.probe.after_link:1", "lake.probe.after_sync:1", "lake.probe.before_link:5")
@@ -27,7 +28,7 @@ def test_killed_while_the_store_is_tried(moto: Moto, monkeypatch: pytest.MonkeyP
         place = f"s3://{BUCKET}/{number}"
         command = python_module("tests.kit.store_writer", place, "0", str(TRANSACTIONS))
         for crash, status in ((point, -signal.SIGKILL), ("", 0)):
-            found = run(command, env=os.environ | {"EDGEWATER_CRASH_POINT": crash}, timeout=100)
+            found = run(command, env=os.environ | {"EDGEWATER_CRASH_POINT": crash}, timeout=2 * DEADLINE_S)
             assert found.returncode == status, f"{point}: {found.stderr[-2000:]}"
         with lake.open(place) as here:
             assert whole(here.snapshot()) == TRANSACTIONS

@@ -130,7 +130,7 @@ def agent_memory_mb(binaries: Path, folder: Path) -> float:
         # Of the developer's environment nothing may be found: neither its packages nor the working copy.
         agent = Product(run_dir, "agent-light", command, environment={"PYTHONPATH": "", "PYTHONNOUSERSITE": "1"})
         with agent:
-            agent.ready(30)
+            agent.ready()
             started = time.monotonic()
             until(lambda: (agent.status() or {}).get("rows_durable", 0) > 0, 30, "durable rows")
             until(lambda: time.monotonic() - started > _RUN_S, _RUN_S + 5, "the run's seconds")

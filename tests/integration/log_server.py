@@ -65,7 +65,7 @@ class LogServer:
     def fresh_status(self) -> dict[str, Any]:
         """A status that was written after this call."""
         now = time.time()
-        return until(lambda: found if (found := self.status())["at"] > now else None, 10, "a status")
+        return until(lambda: found if (found := self.status())["at"] > now else None, what="a status")
 
     def __enter__(self) -> Self:
         return self.start()

@@ -17,11 +17,11 @@ from kafka.protocol.consumer import FetchRequest, FetchResponse
 from kafka.protocol.metadata import ApiVersionsRequest, ApiVersionsResponse
 from kafka.protocol.producer import ProduceRequest, ProduceResponse
 
+from tests.kit.wait import DEADLINE_S
 from tests.unit.log_records import make_batch
 
 __all__ = ["Wire", "cpu_s", "fetch", "frame", "hello", "open_files", "open_sockets", "produce", "rss_bytes"]
 
-TIMEOUT_S = 20.0
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -88,7 +88,7 @@ class Wire:
         self.socket = socket.socket()
         if receive_bytes:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_bytes)
-        self.socket.settimeout(TIMEOUT_S)
+        self.socket.settimeout(DEADLINE_S)
         self.socket.connect(("127.0.0.1", port))
 
     def send(self, data: bytes) -> None:
@@ -133,7 +133,7 @@ class Wire:
         assert entry.error_code == 0, entry
         return bytes(entry.records or b"")
 
-    def is_closed_by_log(self, timeout_s: float = TIMEOUT_S) -> bool:
+    def is_closed_by_log(self, timeout_s: float = DEADLINE_S) -> bool:
         """Read until the log closes; False when it does not in time."""
         self.socket.settimeout(timeout_s)
         try:

@@ -21,7 +21,7 @@ from tests.kit.ports import free_port, listens
 from tests.kit.processes import Product, edgewater
 from tests.kit.required import mosquitto_binary, requires
 from tests.kit.services import EmbeddedMqtt, Server
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 DEVICE = "pump-7"
 COUNTING = """
@@ -65,7 +65,7 @@ class Agent(Product):
             "agent", "run", *files, "--device", DEVICE, "--mqtt", urls, "--dir", self.spool,
             "--run-dir", tmp_path / "run", "--ledger", "true", "--stall-s", "0.5", "--drain-timeout-s", "20", *options,
         )  # fmt: skip
-        super().__init__(tmp_path / "run", f"agent-{DEVICE}", command, end_timeout_s=30)
+        super().__init__(tmp_path / "run", f"agent-{DEVICE}", command)
 
     def until_accepted(self, rows: int) -> dict[str, Any]:
         """Wait until this process's spool has accepted so many rows; its status."""
@@ -74,7 +74,7 @@ class Agent(Product):
             status = self.status()
             return status if status is not None and status["rows_accepted"] >= rows else None
 
-        return until(enough, 30, f"{rows} rows accepted: {self.tail()}")
+        return until(enough, what=f"{rows} rows accepted: {self.tail()}")
 
     def ledger(self) -> list[bytes]:
         """What its spool accepted, over all starts."""
@@ -128,7 +128,7 @@ def test_a_broker_that_is_killed_loses_nothing(tmp_path: Path, broker: Any, resp
             broker.kill()
             agent.until_accepted(200 * round_ + 100)
             broker.start()
-        until(lambda: (agent.status() or {}).get("bridge_answered"), 60, "the agent's return")
+        until(lambda: (agent.status() or {}).get("bridge_answered"), what="the agent's return")
         assert agent.terminate() == 0
     assert sorted(responder.accepted) == agent.ledger()
 
@@ -158,7 +158,7 @@ def test_a_crash_at_any_point_loses_nothing(tmp_path: Path, embedded_mqtt: Any, 
         agent = Agent(tmp_path, url(embedded_mqtt))
         agent.environment["EDGEWATER_CRASH_POINT"] = point
         agent.start()
-        assert agent.wait(30) == -signal.SIGKILL
+        assert agent.wait() == -signal.SIGKILL
         del agent.environment["EDGEWATER_CRASH_POINT"]
         with agent:
             agent.until_accepted(50)
@@ -175,11 +175,11 @@ def test_a_crash_while_closing_an_epoch(tmp_path: Path, embedded_mqtt: Any) -> N
             assert agent.terminate() == 0
         agent.environment["EDGEWATER_CRASH_POINT"] = "agent.close"
         agent.start()
-        assert agent.wait(30) == -signal.SIGKILL
+        assert agent.wait() == -signal.SIGKILL
         del agent.environment["EDGEWATER_CRASH_POINT"]
         with agent:
             agent.until_accepted(20)
-            until(lambda: responder.closed, 20, "a close record")
+            until(lambda: responder.closed, what="a close record")
             assert agent.terminate() == 0
         assert sorted(responder.accepted) == agent.ledger()
 
@@ -194,7 +194,7 @@ def test_without_a_bridge_the_batches_wait(tmp_path: Path, embedded_mqtt: Any) -
     with Acknowledger(embedded_mqtt.port) as responder:
         with agent:
             agent.until_accepted(20)
-            until(lambda: responder.closed, 20, "the earlier epoch to be drained")
+            until(lambda: responder.closed, what="the earlier epoch to be drained")
         assert {wire.message_header(message).kind for message in responder.accepted} == {Kind.BATCH}
 
 
@@ -204,9 +204,9 @@ def test_a_second_signal_ends_the_waiting(tmp_path: Path, embedded_mqtt: Any) ->
     with agent:
         agent.until_accepted(50)
         agent.signal(signal.SIGINT)
-        until(lambda: (agent.status() or {}).get("state") == "draining", 20, "the drain")
+        until(lambda: (agent.status() or {}).get("state") == "draining", what="the drain")
         agent.signal(signal.SIGINT)
-        assert agent.wait(10) == 3
+        assert agent.wait() == 3
 
 
 def test_functions_die_with_the_agent(tmp_path: Path, embedded_mqtt: Any) -> None:
@@ -214,9 +214,7 @@ def test_functions_die_with_the_agent(tmp_path: Path, embedded_mqtt: Any) -> Non
     busy = "from edge_agent import every\n@every(0.01)\ndef busy():\n    while True: pass\n"
     agent = Agent(tmp_path, url(embedded_mqtt), file=busy)
     agent.start()
-    status = until(
-        lambda: next((s for s in [agent.status()] if s and s["functions"][0]["state"] == "running"), None), 20
-    )
+    status = until(lambda: next((s for s in [agent.status()] if s and s["functions"][0]["state"] == "running"), None))
     pid = status["functions"][0]["pid"]
     agent.kill()
 
@@ -226,7 +224,7 @@ def test_functions_die_with_the_agent(tmp_path: Path, embedded_mqtt: Any) -> Non
         except FileNotFoundError:
             return True
 
-    until(gone, 5, "the function's process to end")
+    until(gone, what="the function's process to end")
 
 
 def test_another_broker_is_tried(tmp_path: Path, embedded_mqtt: Any) -> None:
@@ -234,7 +232,7 @@ def test_another_broker_is_tried(tmp_path: Path, embedded_mqtt: Any) -> None:
     urls = f"mqtt://127.0.0.1:{free_port()};weight=100,{url(embedded_mqtt)};weight=1"
     with Acknowledger(embedded_mqtt.port) as responder:
         with Agent(tmp_path, urls, "--balancing", "weighted") as agent:
-            until(lambda: responder.accepted, 20, "a batch")
+            until(lambda: responder.accepted, what="a batch")
             assert agent.terminate() == 0
         assert sorted(responder.accepted) == agent.ledger()
 
@@ -259,9 +257,10 @@ def test_a_full_spool_lets_functions_wait(tmp_path: Path, embedded_mqtt: Any) ->
     agent = Agent(tmp_path, url(embedded_mqtt), "--spool-bytes-max", str(8 << 20), "--drain-timeout-s", "0", file=file)
     with agent:
         full = until(
-            lambda: next((s for s in [agent.status()] if s and "spool_bytes_max" in s["last_error"]), None), 80
+            lambda: next((s for s in [agent.status()] if s and "spool_bytes_max" in s["last_error"]), None),
+            2 * DEADLINE_S,
         )
-        later = until(lambda: next((s for s in [agent.status()] if s and s["at"] > full["at"] + 1), None), 20)
+        later = until(lambda: next((s for s in [agent.status()] if s and s["at"] > full["at"] + 1), None))
         assert later["rows_accepted"] == full["rows_accepted"]
         assert later["batches_dropped"] == 0
         assert 7 << 20 < later["spool_bytes"] <= 8 << 20
@@ -280,7 +279,7 @@ def test_tls(tmp_path: Path) -> None:
     subprocess.run(
         [openssl, "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=localhost", "-addext",
          "subjectAltName=DNS:localhost", "-keyout", str(key), "-out", str(certificate)],
-        check=True, capture_output=True, timeout=60,
+        check=True, capture_output=True, timeout=DEADLINE_S,
     )  # fmt: skip
     plain, secure = free_port(), free_port()
     configuration.write_text(
@@ -289,11 +288,11 @@ def test_tls(tmp_path: Path) -> None:
     )
     broker = subprocess.Popen([binary, "-c", str(configuration)], stderr=subprocess.DEVNULL)
     try:
-        until(lambda: listens("127.0.0.1", plain) and listens("127.0.0.1", secure), 10, "mosquitto's ports")
+        until(lambda: listens("127.0.0.1", plain) and listens("127.0.0.1", secure), what="mosquitto's ports")
         agent = Agent(tmp_path, f"mqtts://localhost:{secure}")
         with Acknowledger(plain) as responder:
             with agent:
-                until(lambda: "certificate" in (agent.status() or {}).get("last_error", ""), 20, "a refusal")
+                until(lambda: "certificate" in (agent.status() or {}).get("last_error", ""), what="a refusal")
                 agent.kill()
             agent.environment["SSL_CERT_FILE"] = str(certificate)
             with agent:
@@ -302,7 +301,7 @@ def test_tls(tmp_path: Path) -> None:
             assert sorted(responder.accepted) == agent.ledger()
     finally:
         broker.terminate()
-        broker.wait(10)
+        broker.wait()
 
 
 def test_an_agent_takes_the_url_that_a_broker_at_an_ipv6_address_prints(tmp_path: Path) -> None:
@@ -310,9 +309,9 @@ def test_an_agent_takes_the_url_that_a_broker_at_an_ipv6_address_prints(tmp_path
     broker = EmbeddedMqtt(tmp_path / "broker")
     broker.host = "::1"
     with broker:
-        printed = until(lambda: re.search(r"MQTT broker at (\S+)", broker.process.tail()), 20, "the broker's URL")
+        printed = until(lambda: re.search(r"MQTT broker at (\S+)", broker.process.tail()), what="the broker's URL")
         with Agent(tmp_path, printed[1]) as agent:
-            found = until(lambda: (agent.status() or {}).get("connected"), 20, f"a connection: {agent.tail()}")
+            found = until(lambda: (agent.status() or {}).get("connected"), what=f"a connection: {agent.tail()}")
             assert found == printed[1] == f"mqtt://[::1]:{broker.port}"
             agent.kill()
 
@@ -333,7 +332,7 @@ def test_wrong_settings_are_one_line(tmp_path: Path, options: list[str], message
     """What cannot work is said in one line before anything starts, status 1."""
     agent = Product(tmp_path / "run", "agent", edgewater("agent", "run", "--dir", tmp_path / "spool", *options))
     agent.start()
-    assert agent.wait(20) == 1
+    assert agent.wait() == 1
     assert message in agent.tail()
     assert agent.tail().count("\n") == 1
 
@@ -344,7 +343,7 @@ def test_two_agents_cannot_share_a_spool(tmp_path: Path, embedded_mqtt: Any) -> 
         agent.ready()
         second = Product(tmp_path / "second", "second", agent.command)
         second.start()
-        assert second.wait(20) == 1
+        assert second.wait() == 1
         assert "in use by another process" in second.tail()
 
 
@@ -354,7 +353,7 @@ def test_the_agent_is_small(tmp_path: Path, embedded_mqtt: Any) -> None:
     urls = f"{url(embedded_mqtt)},mqtts://127.0.0.1:{free_port()}"
     with Acknowledger(embedded_mqtt.port), Agent(tmp_path, urls) as agent:
         agent.until_accepted(500)
-        until(lambda: (agent.status() or {}).get("bridge_answered"), 30, "an answer")
+        until(lambda: (agent.status() or {}).get("bridge_answered"), what="an answer")
         rollup = Path(f"/proc/{agent.pid}/smaps_rollup").read_text()
         pss_kib = int(next(line.split()[1] for line in rollup.splitlines() if line.startswith("Pss:")))
         print(f"figure: agent PSS {pss_kib} KiB, pid {os.getpid()}")

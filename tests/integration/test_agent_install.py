@@ -22,7 +22,7 @@ from tests.kit.processes import edgewater
 from tests.kit.released import wheel_of
 from tests.kit.required import requires
 from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -39,7 +39,7 @@ def boiler():
 def run(*words: str | Path, status: int = 0) -> str:
     """`edgewater WORDS`; what it said."""
     done = subprocess.run(
-        edgewater(*words), capture_output=True, text=True, check=False, timeout=300, stdin=subprocess.DEVNULL
+        edgewater(*words), capture_output=True, text=True, check=False, timeout=4 * DEADLINE_S, stdin=subprocess.DEVNULL
     )
     assert done.returncode == status, f"{words} ended with {done.returncode}:\n{done.stdout}{done.stderr}"
     return done.stdout + done.stderr
@@ -71,7 +71,7 @@ class Cloud:
         port = self.url.rpartition(":")[2]
         self.start("up", "up", "--dir", "data", "--config", config, "--mqtt-port", port, "--http-port", "0")
         log = self.folder / "up.log"
-        until(lambda: "Ctrl-C ends" in log.read_text(), 120, "the stack's start")
+        until(lambda: "Ctrl-C ends" in log.read_text(), 2 * DEADLINE_S, "the stack's start")
         return self
 
     def token(self) -> list[str]:
@@ -82,7 +82,7 @@ class Cloud:
             # Until the server has said where it is.
             return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
 
-        return ["--token", until(made, 60, "a token")]
+        return ["--token", until(made, what="a token")]
 
     def landed(self) -> bool:
         """Whether the lake has rows of the device."""
@@ -94,7 +94,7 @@ class Cloud:
         while self.processes:
             process = self.processes.pop()
             process.send_signal(signal.SIGINT)
-            process.wait(60)
+            process.wait(DEADLINE_S)
 
     def __exit__(self, *_: object) -> None:
         self.stop()
@@ -128,7 +128,7 @@ def test_from_nothing_to_rows_and_back_to_nothing(tmp_path: Path) -> None:
                 found: dict[str, object] = json.loads((layout.at(layout.run) / "agent-pump-7.json").read_text())
                 return found
 
-            until(cloud.landed, 90, f"rows in the lake: {service}")
+            until(cloud.landed, 2 * DEADLINE_S, f"rows in the lake: {service}")
             assert Path(f"/proc/{status()['pid']}").stat().st_uid == layout.at(layout.state).stat().st_uid != 0
             found = run("agent", "doctor", "--root", root, "--json")
             findings = json.loads(found[found.index("{") : found.rindex("}") + 1])["findings"]
@@ -155,7 +155,9 @@ def test_from_nothing_to_rows_and_back_to_nothing(tmp_path: Path) -> None:
             service.stop()
             service.start()
             verdict = layout.at(layout.state) / "verdict.json"
-            until(lambda: json.loads(verdict.read_text())["passed"], 90, f"the new version passes: {service}")
+            until(
+                lambda: json.loads(verdict.read_text())["passed"], 2 * DEADLINE_S, f"the new version passes: {service}"
+            )
             service.stop()
             service.start()
             service.told("READY=1")
@@ -165,7 +167,9 @@ def test_from_nothing_to_rows_and_back_to_nothing(tmp_path: Path) -> None:
             cloud.stop()
             # What the spool has now may be in the log already, and trimmed later. What it takes from now on is not.
             before = int(str(status()["rows_accepted"]))
-            until(lambda: int(str(status()["rows_accepted"])) > before + 200, 90, "rows that nobody has taken")
+            until(
+                lambda: int(str(status()["rows_accepted"])) > before + 200, 2 * DEADLINE_S, "rows that nobody has taken"
+            )
             service.kill()
         said = run("agent", "uninstall", "--root", root, status=1)
         assert re.search(r"\d+ rows in \d+ batches were not sent yet", said), said
@@ -200,7 +204,7 @@ def test_a_bundle_installs_without_a_network(tmp_path: Path) -> None:
         with PlayedSystemd(layout.unit, tmp_path) as service:
             service.start()
             service.told("READY=1")
-            until(lambda: bridge.hellos > 1, 90, f"a hello: {service}")
+            until(lambda: bridge.hellos > 1, 2 * DEADLINE_S, f"a hello: {service}")
             assert service.stop() == 0
             assert bridge.rows
         remove = [layout.command, "agent", "uninstall", "--user"]

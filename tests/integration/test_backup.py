@@ -51,7 +51,7 @@ def test_a_copy_of_a_busy_stack_goes_on_where_it_was(tmp_path: Path, monkeypatch
         running.start()
         for count in (1, 2):
             rows = running.rows()
-            until(lambda rows=rows: running.rows() > rows + 20, 30, "more rows")
+            until(lambda rows=rows: running.rows() > rows + 20, what="more rows")
             made = run(edgewater("backup", copies, "--dir", directory), check=True)
             assert len(backups_in(copies)) == count, made.stdout
     finally:
@@ -70,8 +70,8 @@ def test_a_copy_of_a_busy_stack_goes_on_where_it_was(tmp_path: Path, monkeypatch
     try:
         restored.start()
         before = landed_rows(again / "lake")
-        until(lambda: restored.rows() > before, 30, "new rows")
-        until(lambda: not compared(again).missing, 30, "what the copied buffer had")
+        until(lambda: restored.rows() > before, what="new rows")
+        until(lambda: not compared(again).missing, what="what the copied buffer had")
         assert "ALARM" not in restored.said
     finally:
         restored.interrupt()

@@ -10,6 +10,7 @@ import pytest
 from tests.kit.forked import run
 from tests.kit.processes import ROOT
 from tests.kit.required import requires
+from tests.kit.wait import DEADLINE_S
 
 
 @pytest.mark.long
@@ -41,7 +42,9 @@ def test_a_benchmark_runs_and_finds_everything_right(
     """`--quick`: a second's worth; exit status 0, its last word is that what it measured is right."""
     if script == "gateway.py":
         requires("mosquitto")
-    done = run([sys.executable, ROOT / "benchmarks" / script, "--quick", *options], cwd=tmp_path, timeout=240)
+    done = run(
+        [sys.executable, ROOT / "benchmarks" / script, "--quick", *options], cwd=tmp_path, timeout=4 * DEADLINE_S
+    )
     text = done.stdout + done.stderr
     assert done.returncode == 0, text
     assert said in text

@@ -22,7 +22,7 @@ from stream_jobs.kafka_client import LogClient
 from tests.kit.bridge_device import ScriptedDevice
 from tests.kit.processes import Product, python_module
 from tests.kit.services import Services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 PARTITIONS = 2
 
@@ -36,7 +36,7 @@ def _bridge(services: Services, name: str = "bridge", *options: str, crash: str 
     return Product(run_dir, name, command, environment={"EDGEWATER_CRASH_POINT": crash} if crash else {})
 
 
-def _ready(bridge: Product, timeout_s: float = 30) -> dict[str, Any]:
+def _ready(bridge: Product, timeout_s: float = DEADLINE_S) -> dict[str, Any]:
     def ready() -> dict[str, Any] | None:
         assert bridge.alive, f"{bridge.name} ended with {bridge.returncode}:\n{bridge.tail()}"
         found = bridge.status()
@@ -51,7 +51,7 @@ def _status(bridge: Product) -> dict[str, Any]:
     return found
 
 
-def _drained(devices: list[ScriptedDevice], timeout_s: float = 45) -> None:
+def _drained(devices: list[ScriptedDevice], timeout_s: float = DEADLINE_S) -> None:
     until(lambda: all(device.drained for device in devices), timeout_s, f"{[(d.trimmed, d.accepted) for d in devices]}")
 
 
@@ -99,7 +99,7 @@ def test_batches_are_in_the_log_once_and_a_clean_end_leaves_a_checkpoint(service
             device.__enter__()
             device.accept(300)
         _drained(devices)
-        status = until(lambda: (s := _status(bridge))["durable_batches"] >= 900 and s, 5)
+        status = until(lambda: (s := _status(bridge))["durable_batches"] >= 900 and s)
         assert status["in_flight_records"] == 0
         assert status["durable_rows"] == 3 * sum(seq % 1000 + 1 for seq in range(1, 301))
         assert bridge.terminate() == 0
@@ -131,7 +131,7 @@ def test_a_crash_at_each_point_loses_and_doubles_nothing(services: Services) -> 
             with _bridge(services, "bridge", *OFTEN, crash=crash) as bridge:
                 # Traffic goes on until the crash; the window of the device bounds it.
                 device.accept(300)
-                until(lambda bridge=bridge, device=device: _crashed(bridge, device), 30, crash)
+                until(lambda bridge=bridge, device=device: _crashed(bridge, device), what=crash)
                 assert bridge.returncode == -signal.SIGKILL, crash
         with _bridge(services, "bridge", *OFTEN):
             _drained([device])
@@ -162,15 +162,15 @@ def test_two_bridges_and_everything_killed_in_between(services: Services, seed: 
         before = [device.trimmed for device in devices]
         for device in devices:
             device.accept(400)
-        until(lambda before=before: any(d.trimmed > b for d, b in zip(devices, before, strict=True)), 30, "traffic")
+        until(lambda before=before: any(d.trimmed > b for d, b in zip(devices, before, strict=True)), what="traffic")
         time.sleep(chance.random() * 0.1)  # a seeded moment
         kills_in_flight += not all(device.drained for device in devices)
         victim.kill()
         victim.start()
-    _drained(devices, 90)
+    _drained(devices, 2 * DEADLINE_S)
     assert kills_in_flight >= 3
     for bridge in bridges:
-        until(lambda bridge=bridge: _status(bridge)["in_flight_records"] == 0, 20, "appends settled")
+        until(lambda bridge=bridge: _status(bridge)["in_flight_records"] == 0, what="appends settled")
         assert bridge.terminate() == 0
     for device in devices:
         device.__exit__()
@@ -188,7 +188,7 @@ def test_what_has_no_place_and_what_is_lost_is_recorded(services: Services) -> N
             device._client.publish(batch_topic("somebody-else"), device.message(9), qos=1)
             device.accept(8)
             _drained([device])
-            status = until(lambda: (s := _status(bridge))["dead_letters"] == 1 and s, 5, "the dead letter")
+            status = until(lambda: (s := _status(bridge))["dead_letters"] == 1 and s, what="the dead letter")
         assert status["lost_records"] == 1
         texts = [alarm["text"] for alarm in status["alarms"]]
         assert any("no longer has seqs 1 to 4" in text for text in texts), texts
@@ -213,17 +213,17 @@ def test_without_log_or_broker_the_bridge_waits_and_says_so(services: Services) 
     services.log.kill()
     device = ScriptedDevice(services.mqtt_url, "fan")
     with _bridge(services) as bridge, device:
-        until(lambda: (bridge.status() or {}).get("log") == "unreachable", 20, "status without a log")
+        until(lambda: (bridge.status() or {}).get("log") == "unreachable", what="status without a log")
         services.log.start()
         _ready(bridge)
         device.accept(50)
         _drained([device])
         services.log.kill()
         device.accept(500)
-        until(lambda: _status(bridge)["log"] == "unreachable", 30, "the failed append")
+        until(lambda: _status(bridge)["log"] == "unreachable", what="the failed append")
         assert device.trimmed == 50
         services.mqtt.kill()
-        until(lambda: _status(bridge)["mqtt"] != "connected", 20, "status without a broker")
+        until(lambda: _status(bridge)["mqtt"] != "connected", what="status without a broker")
         services.mqtt.start()
         services.log.start()
         _drained([device])
@@ -233,5 +233,5 @@ def test_without_log_or_broker_the_bridge_waits_and_says_so(services: Services) 
 def test_the_run_directory_is_optional_and_settings_are_checked(tmp_path: Path) -> None:
     """A wrong option ends with status 1 and a line that says what to write."""
     bridge = Product(tmp_path, "bridge", python_module("stream_jobs.bridge", "--shards", "300")).start()
-    assert bridge.wait(20) == 1
+    assert bridge.wait() == 1
     assert "shards is '300'" in bridge.tail()

@@ -50,7 +50,7 @@ def test_killed_at_each_seldom_point(tmp_path: Path) -> None:
             chain.run_until_killed(point)
         with chain:
             assert tables(chain) == 1
-            until(lambda: chain.landed() > 100, 60, "rows in the lake")
+            until(lambda: chain.landed() > 100, what="rows in the lake")
             _made_anew(chain)
             _moved(chain)
             _finished(chain)
@@ -70,7 +70,7 @@ def _made_anew(chain: ShardsChain) -> None:
     chain.bridge.start()
     landed = chain.landed()
     chain.resume()
-    until(lambda: chain.landed() > landed + 100, 60, "rows by way of the new topic")
+    until(lambda: chain.landed() > landed + 100, what="rows by way of the new topic")
 
 
 def _moved(chain: ShardsChain) -> None:
@@ -85,7 +85,7 @@ def _moved(chain: ShardsChain) -> None:
 
 def _finished(chain: ShardsChain) -> None:
     """While no bridge runs."""
-    until(lambda: (chain.bridge.status() or {}).get("moving") == 0, 60, "the bridge to have moved the shards")
+    until(lambda: (chain.bridge.status() or {}).get("moving") == 0, what="the bridge to have moved the shards")
     chain.bridge.kill()
     chain.shards("move", f"0-{limits.SHARDS - 1}", "--to", "2", "--no-wait")
     for point in FINISH:

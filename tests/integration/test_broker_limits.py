@@ -11,7 +11,7 @@ from tests.kit.acknowledger import Acknowledger
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.processes import Product, edgewater
 from tests.kit.required import requires
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 LARGE = """
 import random
@@ -43,7 +43,7 @@ def test_large_batches_pass_a_broker_with_small_limits(tmp_path: Path) -> None:
                 headers = [decode_header(message)[0] for message in tuple(log.accepted)]
                 return sum(header.rows for header in headers if header.stream == "large")
 
-            until(lambda: rows() >= 2000, 100, "the rows of the large batch")
+            until(lambda: rows() >= 2000, 2 * DEADLINE_S, "the rows of the large batch")
             assert agent.terminate() == 0
             assert rows() == 2000
             assert agent.status()["connections"] == 1  # type: ignore[index]

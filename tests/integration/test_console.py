@@ -17,7 +17,7 @@ from tests.kit.forked import run
 from tests.kit.processes import edgewater
 from tests.kit.required import requires
 from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 FUNCTION = """\
 from edgewater import every
@@ -52,7 +52,7 @@ def console(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         up.start()
         found = re.search(r"console (http://127\.0\.0\.1:\d+)$", up.said, re.MULTILINE)
         assert found is not None, up.said
-        until(lambda: up.rows() > 10, 60, "rows")
+        until(lambda: up.rows() > 10, what="rows")
         yield found[1]
         assert up.interrupt() == 0
         assert "did not end in time" not in up.said
@@ -61,7 +61,7 @@ def console(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def _read(url: str) -> Any:
-    with urllib.request.urlopen(url, timeout=30) as answer:  # noqa: S310 - of the console
+    with urllib.request.urlopen(url, timeout=DEADLINE_S) as answer:  # noqa: S310 - of the console
         return json.load(answer)
 
 
@@ -69,7 +69,7 @@ def _read(url: str) -> Any:
 @pytest.mark.timeout(240)
 def test_what_runs_is_on_the_pages(console: str) -> None:
     """All is well, rows get through, and the device's readings lie on a grid; the same comes as events."""
-    found = until(lambda: (now := _read(f"{console}/api/overview"))["lake"]["rows_per_s"] and now, 60, "a rate")
+    found = until(lambda: (now := _read(f"{console}/api/overview"))["lake"]["rows_per_s"] and now, what="a rate")
     assert found["needs"] == []
     assert {one["state"] for one in found["parts"]} == {"running"}
     device = _read(f"{console}/api/device?id=cellar")
@@ -81,7 +81,7 @@ def test_what_runs_is_on_the_pages(console: str) -> None:
     at = device["seen_at"]
     series = _read(f"{console}/api/series?device=cellar&from={at - 600}&to={at + 60}")
     assert series["readings"][0]["sum"][0] == pytest.approx(1.8 * series["readings"][0]["count"][0])
-    with urllib.request.urlopen(f"{console}/api/live", timeout=30) as events:  # noqa: S310 - of the console
+    with urllib.request.urlopen(f"{console}/api/live", timeout=DEADLINE_S) as events:  # noqa: S310 - of the console
         for _ in range(2):
             assert json.loads(events.readline().removeprefix(b"data: "))["state"] == "running"
             assert events.readline() == b"\n"
@@ -144,7 +144,7 @@ def test_a_stack_that_does_not_run_has_a_console_of_its_own(tmp_path: Path) -> N
         finally:
             process.terminate()
         assert needs[0]["title"] == f"nothing runs in {tmp_path}"
-        assert process.wait(20) == 0
+        assert process.wait(DEADLINE_S) == 0
         assert process.stdout.read() == ""
 
 

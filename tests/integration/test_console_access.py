@@ -16,6 +16,7 @@ from deploy.console.users import set_password
 from tests.kit.browser import Browser
 from tests.kit.processes import edgewater
 from tests.kit.required import requires
+from tests.kit.wait import DEADLINE_S
 
 WORDS = "plum kettle north"
 
@@ -34,7 +35,7 @@ def port(tmp_path: Path) -> Iterator[str]:
             yield found[1]
         finally:
             process.terminate()
-        assert process.wait(20) == 0
+        assert process.wait(DEADLINE_S) == 0
 
 
 def press(browser: Browser, key: str, code: int, text: str = "") -> None:
@@ -55,7 +56,7 @@ def sign_in(browser: Browser, password: str) -> None:
 def test_its_certificate_is_from_the_stacks_authority(tmp_path: Path, port: str) -> None:
     """Whoever trusts that one reaches the console without a warning, and has to sign in."""
     trusted = ssl.create_default_context(cafile=tmp_path / "console" / "authorities.pem")
-    connection = http.client.HTTPSConnection("127.0.0.1", int(port), timeout=30, context=trusted)
+    connection = http.client.HTTPSConnection("127.0.0.1", int(port), timeout=DEADLINE_S, context=trusted)
     connection.request("GET", "/api/overview")
     assert connection.getresponse().status == 401
     connection.close()

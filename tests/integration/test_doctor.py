@@ -12,6 +12,7 @@ import pytest
 
 from tests.kit.processes import ROOT
 from tests.kit.required import own_network, requires
+from tests.kit.wait import DEADLINE_S
 
 pytestmark = pytest.mark.long
 
@@ -25,7 +26,7 @@ def test_an_open_deployment_fails_and_a_guarded_one_does_not(tmp_path: Path) -> 
     requires("own-network")
     done = subprocess.run(
         [*own_network(), sys.executable, "-m", "tests.kit.guarded_world", tmp_path],
-        cwd=ROOT, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=280, check=False,
+        cwd=ROOT, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     reports: dict[str, dict[str, Any]] = json.loads(done.stdout)

@@ -24,7 +24,7 @@ from tests.kit.mistakes import environment_for, mistake
 from tests.kit.ports import free_port
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import EmbeddedLog
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -170,7 +170,7 @@ class TestLake:
             assert process.stderr is not None
             process.stdout.close()
             assert process.stderr.read() == b""
-            assert process.wait(60) == 0
+            assert process.wait(DEADLINE_S) == 0
 
 
 class TestDevice:
@@ -216,7 +216,7 @@ class TestDevice:
         (tmp_path / "run").mkdir()
         with Product(tmp_path / "run", "agent-a", limited) as agent:
             (tmp_path / "run" / "calm.py").write_text(CALM)
-            until(lambda: "free space on its disk" in agent.tail(), 60, "a message")
+            until(lambda: "free space on its disk" in agent.tail(), what="a message")
             assert agent.terminate() == 0
         assert "s/spool.sqlite" in agent.tail()
         assert "Traceback" not in agent.tail()
@@ -260,9 +260,9 @@ class TestBroker:
         command = edgewater("agent", "run", "--device", "a", "--dir", "s", "--mqtt", url, "--run-dir", tmp_path / "run",
                             "--drain-timeout-s", "0.1")  # fmt: skip
         with Product(tmp_path / "run", "agent-a", command) as agent:
-            until(lambda: words in agent.tail(), 30, words)
-            until(tried, 60, "several attempts")
-            until(lambda: (agent.status() or {}).get("rows_accepted", 0) > 0, 30, "rows in the spool")
+            until(lambda: words in agent.tail(), what=words)
+            until(tried, what="several attempts")
+            until(lambda: (agent.status() or {}).get("rows_accepted", 0) > 0, what="rows in the spool")
             assert agent.terminate() == 3
             said = agent.tail()
         assert said.count(words) == 1
@@ -290,8 +290,8 @@ class TestBridge:
             command = edgewater("bridge", "run", "--bootstrap-servers", log.bootstrap_servers, "--run-dir",
                                 tmp_path / "run", "--mqtt", f"mqtt://me:secret@127.0.0.1:{port}")  # fmt: skip
             with Product(tmp_path / "run", "bridge", command) as bridge:
-                until(lambda: words in bridge.tail(), 60, words)
-                until(tried, 60, "several attempts")
+                until(lambda: words in bridge.tail(), what=words)
+                until(tried, what="several attempts")
                 assert bridge.terminate() == 0
                 said = bridge.tail()
         assert said.count(words) == 1
@@ -331,7 +331,7 @@ class TestServers:
         """The directory, who holds it, and the way out; the first one goes on."""
         command = edgewater("log", "run", "--dir", tmp_path / "log", "--port", "0", "--run-dir", tmp_path / "run")
         with Product(tmp_path / "run", "log", command) as first:
-            first.ready(60)
+            first.ready()
             mistake(tmp_path, "log", "run", "--dir", "log", "--port", "0").says(
                 1, f"log directory log is in use by process {first.pid}; end that one, or give another --dir"
             )
@@ -424,9 +424,9 @@ def seen_by(folder: Path, command: list[str], variables: dict[str, str], *, term
     os.close(slave)
     shown = b""
     with contextlib.suppress(OSError):
-        while select.select([master], [], [], 60)[0] and (more := os.read(master, 65536)):
+        while select.select([master], [], [], DEADLINE_S)[0] and (more := os.read(master, 65536)):
             shown += more
-    process.wait(60)
+    process.wait(DEADLINE_S)
     os.close(master)
     return shown.decode("utf-8", "replace")
 
@@ -439,10 +439,10 @@ def test_an_agent_on_a_terminal(tmp_path: Path) -> None:
     shown = ""
     with subprocess.Popen(words, cwd=tmp_path, env=environment_for(), stdin=slave, stdout=slave, stderr=slave) as agent:
         os.close(slave)
-        while not ("rows wait" in shown and "agent a runs" in shown) and select.select([master], [], [], 60)[0]:
+        while not ("rows wait" in shown and "agent a runs" in shown) and select.select([master], [], [], DEADLINE_S)[0]:
             shown += os.read(master, 65536).decode()
         agent.send_signal(signal.SIGINT)
-        assert agent.wait(30) == 0
+        assert agent.wait() == 0
     os.close(master)
     assert re.search(r"^\d\d:\d\d:\d\d INFO    agent a runs, spool in s\r$", shown, re.MULTILINE)
     assert re.search(r"^\d\d:\d\d:\d\d WARNING mqtt://127.0.0.1:\d+: Connection refused; ", shown, re.MULTILINE)

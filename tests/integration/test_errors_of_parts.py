@@ -125,8 +125,8 @@ class TestStack:
         """Who has it, and the ways out; the first one goes on."""
         command = edgewater("up", "--dir", tmp_path / "data", "--mqtt-port", "0", "--http-port", "0")
         lock = tmp_path / "data" / "up.lock"
-        with Product(tmp_path / "run", "up", command, end_timeout_s=60) as first:
-            until(lambda: lock.exists() and lock.read_text().strip() == str(first.pid), 60, "the first one's lock")
+        with Product(tmp_path / "run", "up", command) as first:
+            until(lambda: lock.exists() and lock.read_text().strip() == str(first.pid), what="the first one's lock")
             found = mistake(tmp_path, "up", "--dir", "data", debug=False)
             found.says(1, f"the directory data is in use by process {first.pid}", "choose another --dir")
             assert first.alive

@@ -44,7 +44,7 @@ def test_killed_again_and_again(tmp_path: Path) -> None:
         for number, part in enumerate(parts(chance, rows)):
             here.write({"readings": part})
             if number % 5 == 4:
-                until(lambda: worker.status() is not None, 30, "the job's first look")
+                until(lambda: worker.status() is not None, what="the job's first look")
                 worker.kill()
                 worker.start()
         wanted = expected(load_job(file), rows)
@@ -54,7 +54,7 @@ def test_killed_again_and_again(tmp_path: Path) -> None:
                 snapshot = opened.snapshot()
                 return "changes" in snapshot.tables and snapshot.rows("changes") == len(wanted)
 
-        until(landed, 60, "all results")
+        until(landed, what="all results")
         assert (worker.status() or {})["keys"] == 9
     with lake.open(place) as opened:
         assert sorted(map(result, opened.query("FROM changes").dicts())) == wanted
@@ -91,7 +91,7 @@ def test_a_step_that_runs_for_ever_or_eats_memory(tmp_path: Path) -> None:
         here.write({"readings": table_of(rows)})
     limits = ("--step-timeout-s", "4", "--step-memory-bytes-max", "20000000")
     with Product(tmp_path / "run", "follower", edgewater("worker", "run", "--job", file, "--lake", place, *limits)):
-        until(lambda: "counts" in here.snapshot().tables, 60, "results")
+        until(lambda: "counts" in here.snapshot().tables, what="results")
     assert here.snapshot().query("SELECT rows FROM counts").dicts() == [{"rows": 1}, {"rows": 2}]
     loops, eats = here.snapshot().query("SELECT reason FROM dead_letters").dicts()
     assert "ran for more than 4 s" in loops["reason"]

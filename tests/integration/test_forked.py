@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.kit.forked import run
-from tests.kit.wait import until
+from tests.kit.wait import PATIENCE, until
 
 pytestmark = pytest.mark.long
 
@@ -66,9 +66,9 @@ def test_it_ends_as_the_interpreter_does(code: str, status: int) -> None:
 def test_one_that_takes_too_long_is_killed() -> None:
     """With what it has started."""
     with tempfile.TemporaryDirectory() as folder:
-        child = f"import os, time; open({folder!r} + '/pid', 'w').write(str(os.getpid())); time.sleep(60)"
+        child = f"import os, time; open({folder!r} + '/pid', 'w').write(str(os.getpid())); time.sleep(3600)"
         code = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {child!r}])"
         with pytest.raises(subprocess.TimeoutExpired):
-            run([sys.executable, "-c", code], timeout=3)
+            run([sys.executable, "-c", code], timeout=3 * PATIENCE)
         state = Path("/proc", Path(folder, "pid").read_text(), "stat")
-        until(lambda: not state.exists() or state.read_text().rpartition(")")[2].split()[0] == "Z", 10, "its end")
+        until(lambda: not state.exists() or state.read_text().rpartition(")")[2].split()[0] == "Z", what="its end")

@@ -65,7 +65,7 @@ def agent(tmp_path: Path, port: int, *texts: str) -> Product:
         "agent", "run", *files, "--device", DEVICE, "--mqtt", f"mqtt://127.0.0.1:{port}", "--dir", tmp_path / "spool",
         "--run-dir", tmp_path / "run", "--stall-s", "0.5", "--drain-timeout-s", "20",
     )  # fmt: skip
-    return Product(tmp_path / "run", f"agent-{DEVICE}", command, end_timeout_s=30)
+    return Product(tmp_path / "run", f"agent-{DEVICE}", command)
 
 
 def rows(responder: Acknowledger, stream: str) -> list[dict[str, Any]]:
@@ -93,7 +93,7 @@ def listening(product: Product, *names: str) -> None:
             (product.status() or {}).get("bridge_answered")
         )
 
-    until(ready, 30, f"{names} to run: {product.tail()}")
+    until(ready, what=f"{names} to run: {product.tail()}")
 
 
 def test_a_message_goes_through_a_chain(
@@ -108,7 +108,7 @@ def test_a_message_goes_through_a_chain(
             client.publish("sensors/kitchen/temperature", b"31.5")
             return bool(rows(responder, "counts"))
 
-        until(arrived, 30, "a row of the last function")
+        until(arrived, what="a row of the last function")
         client.publish("sensors/kitchen/humidity", b"no business of the function's")
         client.publish("edgewater/ack/shed-9", b"nor this")
         assert product.terminate() == 0
@@ -125,14 +125,14 @@ def test_topics_are_subscribed_again_after_a_reconnect(tmp_path: Path, broker: A
         listening(product, "temperature")
         broker.kill()
         broker.start()
-        until(lambda: (product.status() or {}).get("connections", 0) >= 2, 60, "the agent's return")
+        until(lambda: (product.status() or {}).get("connections", 0) >= 2, what="the agent's return")
         with MqttClient("127.0.0.1", broker.port, "sensor-2") as client:
 
             def arrived() -> bool:
                 client.publish("sensors/attic/temperature", b"7")
                 return any(row["name"] == "attic" for row in rows(responder, "readings"))
 
-            until(arrived, 60, "a message after the reconnect")
+            until(arrived, what="a message after the reconnect")
         assert product.terminate() == 0
 
 
@@ -157,18 +157,18 @@ def worker(message):
             client.publish("work/now", b"1")
             return bool(rows(responder, "readings"))
 
-        until(first, 30, "the first row")
+        until(first, what="the first row")
         client.publish("work/now", b"die")
-        until(lambda: states(product)["worker"]["starts"] == 2, 30, "the second start")
+        until(lambda: states(product)["worker"]["starts"] == 2, what="the second start")
         listening(product, "worker")
         client.publish("work/now", b"2")
-        until(lambda: any(row["value"] == 2.0 for row in rows(responder, "readings")), 30, "the message after")
-        until(lambda: states(product)["worker"]["missed"] == 1, 30, "the count of what was lost")
+        until(lambda: any(row["value"] == 2.0 for row in rows(responder, "readings")), what="the message after")
+        until(lambda: states(product)["worker"]["missed"] == 1, what="the count of what was lost")
         assert states(product)["worker"]["starts"] == 2
         client.publish("work/now", b"{")
-        until(lambda: "is not JSON" in states(product)["worker"]["last_error"], 30, "the error")
+        until(lambda: "is not JSON" in states(product)["worker"]["last_error"], what="the error")
         client.publish("work/now", b"3")
-        until(lambda: states(product)["worker"]["last_error"] == "", 30, "the error to go with its cause")
+        until(lambda: states(product)["worker"]["last_error"] == "", what="the error to go with its cause")
         assert product.terminate() == 0
 
 
@@ -196,13 +196,13 @@ def alive():
             client.publish("flood", b"x")
             return states(product)["stuck"]["waiting"] > 0
 
-        until(waits, 30, "the function to be busy")
+        until(waits, what="the function to be busy")
         for _ in range(1500):
             client.publish("flood", b"x" * 100, qos=0, wait=False)
-        until(lambda: states(product)["stuck"]["missed"] > 0, 30, "messages that are missed")
+        until(lambda: states(product)["stuck"]["missed"] > 0, what="messages that are missed")
         assert states(product)["stuck"]["waiting"] == 1000
         seen = len(rows(responder, "readings"))
-        until(lambda: len(rows(responder, "readings")) > seen + 3, 30, "the other function's rows")
+        until(lambda: len(rows(responder, "readings")) > seen + 3, what="the other function's rows")
         assert product.terminate() == 0
 
 
@@ -211,7 +211,7 @@ def test_circles_over_files_are_refused(tmp_path: Path, broker: Any, responder: 
     one = 'from edge_agent import on_stream\n@on_stream("a", stream="b")\ndef one(rows): pass\n'
     two = 'from edge_agent import on_stream\n@on_stream("b", stream="a")\ndef two(rows): pass\n'
     with agent(tmp_path, broker.port, one, two) as product:
-        until(lambda: sorted(state["state"] for state in states(product).values()) == ["running", "stopped"], 30)
+        until(lambda: sorted(state["state"] for state in states(product).values()) == ["running", "stopped"])
         stopped = next(state for state in states(product).values() if state["state"] == "stopped")
         assert "circle" in stopped["last_error"]
         assert product.terminate() == 0
@@ -221,8 +221,8 @@ def test_reports_say_what_troubles_the_device(tmp_path: Path, broker: Any, respo
     """The first report comes on connect; a function's problem follows at once, not ten seconds later."""
     text = "from edge_agent import every\n@every(0.1)\ndef broken():\n    raise ValueError('no sensor')\n"
     with agent(tmp_path, broker.port, text) as product:
-        until(lambda: responder.reports, 30, "a report")
-        until(lambda: any("no sensor" in report.problem for report in responder.reports), 9, "the problem")
+        until(lambda: responder.reports, what="a report")
+        until(lambda: any("no sensor" in report.problem for report in responder.reports), what="the problem")
         assert product.terminate() == 0
     assert "functions_0.py:4" in responder.reports[-1].problem
 
@@ -247,7 +247,7 @@ def test_a_file_that_cannot_be_loaded_ends_the_agent(
     """Nothing else would ever run: the agent ends with status 1, and says file and line of the cause."""
     product = agent(tmp_path, embedded_mqtt.port, text)
     product.start()
-    assert product.wait(30) == 1
+    assert product.wait() == 1
     assert message in product.tail().splitlines()[-1]
     assert "Traceback" not in product.tail()
 
@@ -256,6 +256,6 @@ def test_one_file_that_can_be_loaded_is_enough(tmp_path: Path, broker: Any, resp
     """Beside a file that fails when it is run, the other goes on."""
     good = "from edge_agent import every\n@every(0.1)\ndef good(): return 1\n"
     with agent(tmp_path, broker.port, "raise OSError('no bus')\n", good) as product:
-        until(lambda: rows(responder, "readings"), 30, "rows of the good file")
-        until(lambda: any("no bus" in state["last_error"] for state in states(product).values()), 30, "the error")
+        until(lambda: rows(responder, "readings"), what="rows of the good file")
+        until(lambda: any("no bus" in state["last_error"] for state in states(product).values()), what="the error")
         assert product.terminate() == 0

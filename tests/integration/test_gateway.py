@@ -22,9 +22,9 @@ from tests.kit.mosquitto import Mosquitto
 from tests.kit.processes import ROOT, Product, edgewater
 from tests.kit.required import requires
 from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.long
 
 ECHO = """
 from flask import Flask, request
@@ -55,9 +55,11 @@ def valve(message):
 
 def ask(port, path, body=None, headers=None, identity=None):
     """Status, headers and body."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)
     if identity:
-        connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=30, context=client_context(identity))
+        connection = http.client.HTTPSConnection(
+            "127.0.0.1", port, timeout=DEADLINE_S, context=client_context(identity)
+        )
     with contextlib.closing(connection):
         connection.request("GET" if body is None else "POST", path, body, headers or {})
         answer = connection.getresponse()
@@ -75,9 +77,9 @@ def up(tmp_path_factory):
     stack = Running(folder / "data", *(folder / name for name in files), *options).start()
     try:
         stack.part = lambda name: read_status(stack.directory / "run", name) or {}
-        until(lambda: stack.part("gateway").get("ready"), 20, "the gateway")
+        until(lambda: stack.part("gateway").get("ready"), what="the gateway")
         stack.port = int(stack.part("gateway")["url"].rpartition(":")[2])
-        stack.do = lambda *words: run(edgewater(*words, "--dir", stack.directory), cwd=folder, timeout=60)
+        stack.do = lambda *words: run(edgewater(*words, "--dir", stack.directory), cwd=folder)
         yield stack
     finally:
         stack.interrupt()
@@ -129,13 +131,13 @@ def test_too_late_is_not_run_and_a_death_is_unknown(up) -> None:
     folder = up.directory.parent
     with ThreadPoolExecutor() as pool:
         held = pool.submit(ask, up.port, "/f/valve", "hold")
-        until((folder / "hold").exists, 10, "the first call")
+        until((folder / "hold").exists, what="the first call")
         late = ask(up.port, "/f/valve", "late", {"Edgewater-Timeout": "3"})
         (folder / "hold").unlink()
     assert (held.result()[0], late[0], late[1]["Edgewater-Outcome"]) == (200, 504, "too-late")
     status, headers, _ = ask(up.port, "/f/valve", "die")
     assert (status, headers["Edgewater-Outcome"], (folder / "late").exists()) == (502, "unknown", False)
-    until(lambda: ask(up.port, "/f/valve", "again")[0] == 200, 20, "the next process")
+    until(lambda: ask(up.port, "/f/valve", "again")[0] == 200, what="the next process")
 
 
 def test_one_trace_from_the_request_to_the_row(up) -> None:
@@ -143,7 +145,7 @@ def test_one_trace_from_the_request_to_the_row(up) -> None:
     trace = "4bf92f3577b34da6a3ce929d0e0e4736"
     _, headers, body = ask(up.port, "/f/valve", "x", {"traceparent": f"00-{trace}-00f067aa0ba902b7-01"})
     assert (headers["Edgewater-Id"], json.loads(body)[0]["value"]) == (trace, 40.5)
-    until(lambda: "value=40.5" in up.do("trace", trace).stdout, 30, "the row")
+    until(lambda: "value=40.5" in up.do("trace", trace).stdout, what="the row")
     assert [line.split()[0] for line in up.do("trace", trace).stdout.splitlines()] == ["call", "device", "log", "lake"]
     assert up.do("trace", "1" * 32).returncode == 1
 
@@ -151,9 +153,9 @@ def test_one_trace_from_the_request_to_the_row(up) -> None:
 def test_logs_and_support_have_no_secrets(up, tmp_path) -> None:
     """And who follows sees each line once."""
     with Product(tmp_path, "logs", edgewater("logs", "boiler-7", "-f", "--dir", up.directory)) as following:
-        until(lambda: "function valve" in following.tail(), 20, "the lines so far")
+        until(lambda: "function valve" in following.tail(), what="the lines so far")
         assert ask(up.port, "/f/valve", "raise")[0] == 500
-        until(lambda: "no way to" in following.tail(), 20, "the new line")
+        until(lambda: "no way to" in following.tail(), what="the new line")
         assert following.tail().count("function echo of") == 1
     assert up.do("devices", "support", "boiler-7").returncode == 0
     bundle = (up.directory.parent / "boiler-7-support.json").read_text()
@@ -203,16 +205,16 @@ def test_certificates_rules_and_an_upgrade(tmp_path) -> None:
                 return "no connection"
             return json.loads(body)[0]["value"] if status == 200 else status
 
-        until(lambda: value("one") == 1 and value("other") != 503, 30, "the agent")
+        until(lambda: value("one") == 1 and value("other") != 503, what="the agent")
         stays = value("other")
         for version in (2, 1):
             one.write_text(code.format("one", version))
             agent.signal(signal.SIGUSR1)
-            until(lambda version=version: value("one") == version, 30, "that version")
+            until(lambda version=version: value("one") == version, what="that version")
         assert value("other") == stays
         assert value("one", own["guest"]) == value("@logs") == 403
         assert value("one", Authority().identity(tmp_path / "x", "service:shop", trusts=authority)) == "no connection"
         (tmp_path / "rules.toml").write_text(allowed.replace("shop", "*"))
-        until(lambda: value("one", own["guest"]) == 1, 10, "the saved rule")
+        until(lambda: value("one", own["guest"]) == 1, what="the saved rule")
         authority.revoke(own["gateway"], own["guest"])
         assert (value("one", own["guest"]), value("one")) == ("no connection", 1)

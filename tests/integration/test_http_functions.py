@@ -17,7 +17,7 @@ from deploy.stack.directory import any_free_ports
 from tests.kit.http import HttpCaller, call
 from tests.kit.ports import free_port
 from tests.kit.processes import ROOT, Product, edgewater
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -78,7 +78,7 @@ class Agent(Product):
             states = (self.status() or {}).get("functions", [])
             return next((one for one in states if one["name"] == name and one["state"] == "running"), None)
 
-        return until(running, 30, f"function {name}: {self.tail()}")
+        return until(running, what=f"function {name}: {self.tail()}")
 
     def port_of(self, name: str) -> int:
         """The port at which an app is served."""
@@ -121,7 +121,7 @@ def test_the_example_runs_unmodified(hello: Agent) -> None:
         state = hello.function("hello_flask")
         return (state["requests"], state["errors_4xx"], state["errors_5xx"]) == (3, 1, 0)
 
-    until(counted, 10, "counters")
+    until(counted, what="counters")
     assert "Traceback" not in hello.tail()
 
 
@@ -157,15 +157,15 @@ def test_killed_under_load(hello: Agent) -> None:
     try:
         for kills in range(1, 4):
             before = sum(answered)
-            until(lambda before=before: sum(answered) > before + 50, 30, "answers")
+            until(lambda before=before: sum(answered) > before + 50, what="answers")
             os.kill(hello.function("hello_flask")["pid"], signal.SIGKILL)
-            until(lambda kills=kills: hello.function("hello_flask")["starts"] == kills + 1, 30, "the next process")
+            until(lambda kills=kills: hello.function("hello_flask")["starts"] == kills + 1, what="the next process")
         before = sum(answered)
-        until(lambda: sum(answered) > before + 50, 30, "answers of the last process")
+        until(lambda: sum(answered) > before + 50, what="answers of the last process")
     finally:
         stop.set()
         for thread in threads:
-            thread.join(40)
+            thread.join(DEADLINE_S)
     assert sum(refused) == 0
     assert all(each <= 3 for each in cut), cut
 
@@ -175,7 +175,7 @@ def test_connections_wait_while_the_process_is_started_again(hello: Agent) -> No
     port = hello.port_of("hello_flask")
     pid = hello.function("hello_flask")["pid"]
     os.kill(pid, signal.SIGKILL)
-    until(lambda: not alive(pid), 10, "the end of the process")
+    until(lambda: not alive(pid), what="the end of the process")
     with HttpCaller(port, 30) as caller:
         assert caller.request("GET", "/").body == b"Hello, World!"
 
@@ -187,28 +187,28 @@ def test_the_warm_parent_is_killed(hello: Agent) -> None:
     parent = int(Path(f"/proc/{before}/stat").read_text().rpartition(")")[2].split()[1])
     assert parent != hello.pid
     os.kill(parent, signal.SIGKILL)
-    until(lambda: not alive(before), 10, "the end of its child")
+    until(lambda: not alive(before), what="the end of its child")
     with HttpCaller(port, 30) as caller:
         assert caller.request("POST", "/add", {"a": 1, "b": 2}).json == {"result": 3}
-    until(lambda: hello.function("hello_flask")["pid"] != before, 10, "the next process")
+    until(lambda: hello.function("hello_flask")["pid"] != before, what="the next process")
     assert hello.alive
 
 
 def test_the_process_ends_with_the_agent(tmp_path: Path) -> None:
     """kill -9 of the agent ends the app's process, also while it hangs in a request; the port is free again."""
     (tmp_path / "hang.py").write_text(
-        "import time\ndef app(environ, start_response):\n    print('hangs')\n    time.sleep(60)\n"
+        "import time\ndef app(environ, start_response):\n    print('hangs')\n    time.sleep(3600)\n"
     )
     with Agent(tmp_path, tmp_path / "hang.py") as agent:
         port = agent.port_of("hang")
         pid = agent.function("hang")["pid"]
         with HttpCaller(port) as caller:
             caller.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-            until(lambda: "hangs" in agent.tail(), 10)
+            until(lambda: "hangs" in agent.tail())
             agent.kill()
             assert caller.closed()
-        until(lambda: not alive(pid), 10, "the end of the app's process")
-    until(lambda: refuses(port), 10, "the port to be free again")
+        until(lambda: not alive(pid), what="the end of the app's process")
+    until(lambda: refuses(port), what="the port to be free again")
 
 
 def test_sigterm_ends_it_in_time(hello: Agent) -> None:
@@ -238,11 +238,11 @@ def test_bugs(tmp_path: Path) -> None:
         assert answer.status == 500
         assert answer.json["error"] == "internal error"
         assert b"Traceback" not in answer.body
-        until(lambda: f"(id {answer.json['id']})" in agent.tail(), 10, "the id in the log")
+        until(lambda: f"(id {answer.json['id']})" in agent.tail(), what="the id in the log")
         assert "KeyError: 'nothing'" in agent.tail()
-        until(lambda: "bugs.py:11" in agent.function("bugs")["last_error"], 10, "the error in the status file")
+        until(lambda: "bugs.py:11" in agent.function("bugs")["last_error"], what="the error in the status file")
         assert call(port, "GET", "/pid").status == 200
-        until(lambda: not agent.function("bugs")["last_error"], 10, "the error to go when a request went well")
+        until(lambda: not agent.function("bugs")["last_error"], what="the error to go when a request went well")
         assert call(port, "GET", "/exit").status == 500
         before = call(port, "GET", "/pid").body
         with pytest.raises((EOFError, ConnectionResetError)):
@@ -261,7 +261,7 @@ def test_several_apps_and_other_functions(tmp_path: Path) -> None:
         assert call(agent.port_of("hello_flask"), "GET", "/").body == b"Hello, World!"
         assert call(agent.port_of("both"), "GET", "/").body == b"both"
         assert (agent.port_of("hello_flask"), agent.port_of("both")) == (port, port + 1)
-        until(lambda: agent.function("tank")["rows"] > 3, 10, "rows of the other function")
+        until(lambda: agent.function("tank")["rows"] > 3, what="rows of the other function")
 
 
 def test_a_busy_port(tmp_path: Path) -> None:
@@ -269,7 +269,7 @@ def test_a_busy_port(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         with Agent(tmp_path, HELLO, port=port) as agent:
-            assert agent.wait(20) == 1
+            assert agent.wait() == 1
         assert f"cannot serve HTTP at 127.0.0.1 port {port}" in agent.tail()
         assert "http_port" in agent.tail()
         assert "Traceback" not in agent.tail()
@@ -282,7 +282,7 @@ def test_a_missing_library(tmp_path: Path, module: str) -> None:
     text = HELLO.read_text() if module == "flask" else "app = lambda environ, start_response: []\n"
     (tmp_path / "shop.py").write_text(hidden + text)
     with Agent(tmp_path, tmp_path / "shop.py") as agent:
-        assert agent.wait(20) == 1
+        assert agent.wait() == 1
     if module == "flask":
         assert "shop.py:4" in agent.tail()
         assert "flask" in agent.tail()

@@ -20,7 +20,7 @@ from tests.kit.acknowledger import Acknowledger
 from tests.kit.ports import free_port, listens
 from tests.kit.processes import Product, edgewater
 from tests.kit.required import mosquitto_binary, requires
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -69,16 +69,16 @@ def broker(directory: Path, identity: Path) -> Iterator[int]:
         process = subprocess.Popen([binary, "-c", str(file)], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     try:
         (directory / "reload").write_text(f"kill -HUP {process.pid}\n")
-        until(lambda: listens("127.0.0.1", port), 10, "mosquitto's port")
+        until(lambda: listens("127.0.0.1", port), what="mosquitto's port")
         yield port
     finally:
         process.terminate()
-        process.wait(10)
+        process.wait(DEADLINE_S)
 
 
 def let_in(identity: Path, port: int) -> bool:
     """Whether the broker takes a client with this identity."""
-    with socket.create_connection(("127.0.0.1", port), timeout=10) as plain:
+    with socket.create_connection(("127.0.0.1", port), timeout=DEADLINE_S) as plain:
         try:
             with client_context(identity).wrap_socket(plain, server_hostname="127.0.0.1") as secure:
                 secure.sendall(CONNECT)
@@ -105,7 +105,9 @@ def test_an_identity_from_its_token_to_its_end(tmp_path: Path, capsys: pytest.Ca
         tokens = [place.did("enroll", name) for name in ("pump-7", "pump-8")]
         with broker(tmp_path, mqtt) as port, Acknowledger(port, tls=client_context(bridge)) as responder:
             identity = tmp_path / "identity"
-            subprocess.run(edgewater("agent", "enroll", tokens[0], "--identity", identity), check=True, timeout=60)
+            subprocess.run(
+                edgewater("agent", "enroll", tokens[0], "--identity", identity), check=True, timeout=DEADLINE_S
+            )
             first = holder_of(identity)
             assert first.name == "pump-7"
             agent = Product(run_dir, "agent-pump-7", edgewater(
@@ -125,19 +127,19 @@ def test_an_identity_from_its_token_to_its_end(tmp_path: Path, capsys: pytest.Ca
                     return durable > before
 
                 durable = 0
-                until(lambda: (agent.status() or {}).get("rows_durable"), 20, "the first rows")
+                until(lambda: (agent.status() or {}).get("rows_durable"), what="the first rows")
                 other = tmp_path / "pump-8"
                 enroll(tokens[1], other)
                 assert let_in(other, port)
                 place.did("ca", "revoke", "pump-8")
-                until(lambda: not let_in(other, port), 5, "the revoked device to be refused")
+                until(lambda: not let_in(other, port), what="the revoked device to be refused")
                 with pytest.raises(
                     StopError, match=r"pump-8 was revoked on .* make a token with `edgewater enroll pump-8`"
                 ):
                     renew(other)
 
                 until(lambda: flows() and holder_of(identity).until_s > first.until_s, LIFE_S, "a renewal")
-                until(lambda: flows() and agent.status()["connections"] > 1, 10, "the connection made anew")  # type: ignore[index]
+                until(lambda: flows() and agent.status()["connections"] > 1, what="the connection made anew")  # type: ignore[index]
 
                 assert "there is a second CA" in place.did("ca", "rotate")
                 for step in ("come from the second", "the first CA is dropped"):

@@ -13,7 +13,7 @@ import pytest
 import lake
 from tests.kit.processes import Product, edgewater
 from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 ROWS = 60_000
 START = datetime(2025, 3, 1, tzinfo=UTC)
@@ -57,7 +57,7 @@ def reads(product: Product, path: Path) -> bool:
 
 def in_lake(up: Running, count: int) -> Counter[Reading]:
     """What readers see as soon as there are so many rows."""
-    until(lambda: up.rows() >= count, 90, f"{count} rows in the lake", poll_s=0.2)
+    until(lambda: up.rows() >= count, 2 * DEADLINE_S, f"{count} rows in the lake", poll_s=0.2)
     found = lake.open(up.directory / "lake").query("SELECT device, ts, name, value FROM readings").arrow()
     return Counter(zip(*(column.to_pylist() for column in found.columns), strict=True))
 
@@ -73,19 +73,19 @@ def test_killed_at_any_moment_the_same_command_goes_on(up: Running, tmp_path: Pa
     up.start()
     for point in POINTS:
         product.environment = {"EDGEWATER_CRASH_POINT": point}
-        assert product.start().wait(60) == -signal.SIGKILL, product.tail()
+        assert product.start().wait() == -signal.SIGKILL, product.tail()
     product.environment = {}
     product.start()
-    until(lambda: reads(product, path), 60, "the file to be read")
+    until(lambda: reads(product, path), what="the file to be read")
     product.signal(signal.SIGINT)
-    assert product.wait(5) == 130, product.tail()
+    assert product.wait() == 130, product.tail()
     assert "the same command goes on from there" in product.tail()
-    assert product.start().wait(90) == 0, product.tail()
+    assert product.start().wait(2 * DEADLINE_S) == 0, product.tail()
     assert in_lake(up, expected.total()) == expected
 
     expected += write(path, range(ROWS, ROWS + 1_000))
-    assert product.start().wait(60) == 0, product.tail()
+    assert product.start().wait() == 0, product.tail()
     assert "the 60,000 rows before them are there" in product.tail()
     assert in_lake(up, expected.total()) == expected
-    assert product.start().wait(60) == 0, product.tail()
+    assert product.start().wait() == 0, product.tail()
     assert "all 61,000 rows are there" in product.tail()

@@ -78,7 +78,7 @@ def _landed(chain: Chain, worker: Product, batches: int) -> None:
         partitions = (worker.status() or {}).get("partitions", {}).values()
         return sum(partition["offset"] for partition in partitions) >= batches
 
-    until(consumed, 30, f"{batches} records consumed by {worker.name}")
+    until(consumed, what=f"{batches} records consumed by {worker.name}")
 
 
 def _until_rows(chain: Chain, table: str, count: int) -> list[dict[str, Any]]:
@@ -90,7 +90,7 @@ def _until_rows(chain: Chain, table: str, count: int) -> list[dict[str, Any]]:
             known = here.snapshot().tables
         return table in known and len(rows()) >= count
 
-    until(there, 30, f"{count} rows in {table}")
+    until(there, what=f"{count} rows in {table}")
     return rows()
 
 
@@ -104,11 +104,11 @@ def test_a_job_beside_the_default_one_killed_again_and_again(chain: Chain, seed:
         for point in ("worker.prepare.before:2", "worker.decide.before:2", "worker.decide.after:2", None):
             environment = {"EDGEWATER_CRASH_POINT": point} if point else {}
             worker = chain.worker("worker-high", job, **environment).start()
-            until(lambda w=worker: w.status() is not None or not w.alive, 30, "the job's worker")
+            until(lambda w=worker: w.status() is not None or not w.alive, what="the job's worker")
             for _ in range(8):
                 chain.produce(rng, 10)
             if point is not None:
-                until(lambda w=worker, r=rng: _ended(chain, w, r), 30, f"the end at {point}")
+                until(lambda w=worker, r=rng: _ended(chain, w, r), what=f"the end at {point}")
             worker.kill()
         chain.produce(rng, 20)
         with chain.worker("worker-high", job) as worker:
@@ -124,15 +124,13 @@ def test_a_job_beside_the_default_one_killed_again_and_again(chain: Chain, seed:
                     and len(rows) >= len(wanted)
                     and rows
                 ),
-                30,
-                "the job's rows",
+                what="the job's rows",
             )
             assert found == wanted
             assert (worker.status() or {})["dead_letters"] == 0
         assert chain.query("SELECT count(*) AS n FROM dead_letters") == [{"n": 0}]
 
 
-@pytest.mark.timeout(120)
 def test_what_a_bridge_cannot_read_is_in_the_lake(tmp_path: Path) -> None:
     """A payload without a header, sent over MQTT, becomes a row of `dead_letters` with its topic and reason; batches
     between such payloads land."""
@@ -147,14 +145,14 @@ def test_what_a_bridge_cannot_read_is_in_the_lake(tmp_path: Path) -> None:
             "--run-dir", run_dir, "--commit-interval-s", "0.1", "--held-s", "0",
         )  # fmt: skip
         with Product(run_dir, "bridge", bridge), Product(run_dir, "worker", worker) as landing:
-            landing.ready(60)
+            landing.ready()
             with ScriptedDevice(services.mqtt_url, "pi") as device:
                 # What is published while the client connects may be sent twice, or out of order.
-                until(lambda: device.welcome, 30, "the device's connection")
+                until(lambda: device.welcome, what="the device's connection")
                 for number in range(50):
                     device.accept(1)
                     device._client.publish(batch_topic("pi"), b"nonsense %d" % number, qos=1)
-                until(lambda: device.drained, 30, "the device's batches")
+                until(lambda: device.drained, what="the device's batches")
 
             def letters() -> list[dict[str, Any]]:
                 with lake.open(tmp_path / "lake") as here:
@@ -162,7 +160,7 @@ def test_what_a_bridge_cannot_read_is_in_the_lake(tmp_path: Path) -> None:
                     found: list[dict[str, Any]] = here.snapshot().query(sql).arrow().to_pylist()
                     return found
 
-            until(lambda: len(letters()) >= 50, 30, "50 dead letters")
+            until(lambda: len(letters()) >= 50, what="50 dead letters")
             found = letters()
     assert len({(row["partition"], row["offset"]) for row in found}) == len(found)
     assert [bytes(row["payload"]) for row in found] == [b"nonsense %d" % number for number in range(50)]
@@ -176,7 +174,6 @@ def _ended(chain: Chain, worker: Product, rng: random.Random) -> bool:
     return not worker.alive
 
 
-@pytest.mark.timeout(120)
 def test_every_stream_lands_and_what_does_not_fit_is_a_dead_letter(chain: Chain) -> None:
     """A stream without declaration lands exactly, takes on a new column, converts whole numbers where that is exact;
     another type, an impossible name and a raising step are dead letters with their job and reason."""
@@ -207,7 +204,7 @@ def test_every_stream_lands_and_what_does_not_fit_is_a_dead_letter(chain: Chain)
         for worker in (default, high):
             _landed(chain, worker, 12)
         rows = {row["door"]: row for row in _until_rows(chain, "doors", 6)}
-        until(lambda: chain.query("SELECT count(*) AS n FROM dead_letters")[0]["n"] >= 9, 20, "dead letters")
+        until(lambda: chain.query("SELECT count(*) AS n FROM dead_letters")[0]["n"] >= 9, what="dead letters")
         letters = chain.query("SELECT * FROM dead_letters ORDER BY seq, job")
     assert {name: (row["code"], row["level"], row["open"]) for name, row in rows.items()} == {
         "a": (big, None, True), "ü": (-(1 << 63), None, False), "": (None, None, True),
@@ -242,7 +239,7 @@ def test_jobs_run_needs_a_directory_and_nothing_else(chain: Chain) -> None:
     chain.send(readings_message("pi", 1, rows=30), "pi")
     command = edgewater("jobs", "run", _job(chain), "--dir", chain.directory, "--commit-interval-s", "0.1")
     with Product(chain.run_dir, "worker-high", command) as worker:
-        worker.ready(30)
+        worker.ready()
         assert len(_until_rows(chain, "high_values", 1)) < 30
         assert (worker.status() or {})["job"] == "high"
         assert worker.terminate() == 0, worker.tail()

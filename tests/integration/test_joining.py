@@ -16,7 +16,7 @@ from tests.kit.processes import ROOT, Product, edgewater
 from tests.kit.required import requires
 from tests.kit.running_stack import Running
 from tests.kit.two_machines import Machine, two_machines
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(240)]
 
@@ -52,7 +52,9 @@ def test_a_second_machine_joins_with_one_line(machines: tuple[Machine, Machine],
 
         def refused(*options: str) -> str:
             command = [*device.inside, *edgewater(*words, *options)]
-            done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, cwd=tmp_path)
+            done = subprocess.run(
+                command, capture_output=True, text=True, timeout=DEADLINE_S, check=False, cwd=tmp_path
+            )
             assert (done.returncode, done.stderr.count("\n")) == (1, 1), done.stderr
             return done.stderr
 
@@ -70,18 +72,20 @@ def test_a_second_machine_joins_with_one_line(machines: tuple[Machine, Machine],
         for _ in range(2):
             with agent:
                 before = rows()
-                until(lambda: rows() > before, 60, "rows of the other machine")  # noqa: B023
+                until(lambda: rows() > before, what="rows of the other machine")  # noqa: B023
         password = edgewater("enroll", "esp-1", "--password", "--ca", up.directory / "ca")
-        told = subprocess.run(password, capture_output=True, check=True, timeout=60).stdout
+        told = subprocess.run(password, capture_output=True, check=True, timeout=DEADLINE_S).stdout
         esp32 = [*device.inside, sys.executable, str(tmp_path / "esp32.py")]
-        subprocess.run(esp32, input=told, check=True, timeout=60, cwd=tmp_path)
-        until(lambda: rows("esp-1") == 1, 30, "the sensor's reading")
+        subprocess.run(esp32, input=told, check=True, timeout=DEADLINE_S, cwd=tmp_path)
+        until(lambda: rows("esp-1") == 1, what="the sensor's reading")
         assert up.status()[0] == 0, up.status()[1]["problems"]
         wrong = re.sub(rb"password +\S+", b"password wrong", told)
-        assert subprocess.run(esp32, input=wrong, capture_output=True, timeout=60, check=False, cwd=tmp_path).returncode
+        assert subprocess.run(
+            esp32, input=wrong, capture_output=True, timeout=DEADLINE_S, check=False, cwd=tmp_path
+        ).returncode
         status = edgewater("status", "--dir", up.directory)
         text = "10.77.0.2 came as 'esp-1' with a wrong password; `edgewater enroll esp-1 --password` makes a new one"
-        until(lambda: text in subprocess.run(status, capture_output=True, text=True, check=False).stdout, 20, text)
+        until(lambda: text in subprocess.run(status, capture_output=True, text=True, check=False).stdout, what=text)
         assert up.interrupt() == 0
     finally:
         up.product.kill()
@@ -100,11 +104,11 @@ def test_the_first_machine_gets_another_address(machines: tuple[Machine, Machine
                 server.does("ip", "address", "del", f"{server.address}/24", "dev", "cable")
                 server.does("ip", "address", "add", f"{address}/24", "dev", "cable")
             wanted = re.compile(rf"--join ({re.escape(address)}:\d+#\S+)")
-            line = until(lambda: wanted.search(up.said), 30, "the line")[1]  # noqa: B023
+            line = until(lambda: wanted.search(up.said), what="the line")[1]  # noqa: B023
             words = ["agent", "run", "--join", line, "--dir", tmp_path / "spool", "--run-dir", agent.run_dir]
             agent.command = [*device.inside, *edgewater(*words)]
             with agent:
-                until(lambda: (agent.status() or {}).get("rows_durable"), 30, f"rows sent to {address}")
+                until(lambda: (agent.status() or {}).get("rows_durable"), what=f"rows sent to {address}")
         assert up.interrupt() == 0
     finally:
         up.product.kill()

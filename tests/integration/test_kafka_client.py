@@ -30,7 +30,7 @@ from stream_jobs.kafka_client import (
 from stream_jobs.kafka_client.kafka_python import connected
 from tests.kit.ports import free_port
 from tests.kit.services import EmbeddedLog, Kafka
-from tests.kit.wait import PATIENCE, until
+from tests.kit.wait import DEADLINE_S, PATIENCE, until
 
 pytestmark = pytest.mark.long
 
@@ -109,7 +109,7 @@ def test_appends_are_answered_in_order_and_can_be_read(client: LogClient, produc
     values = [bytes([n % 256]) * (n * 60 + 1) for n in range(300)]
     for value in values:
         producer.append(LOG_BATCHES, 0, b"key", value, done)
-    assert all_there.wait(20)
+    assert all_there.wait(DEADLINE_S)
     assert [offset for offset, _, _ in answers] == list(range(start, start + 300))
     records = list(client.read(LOG_BATCHES, 0, start, start + 300))
     assert [record.value for record in records] == values
@@ -122,13 +122,13 @@ def test_appends_are_answered_in_order_and_can_be_read(client: LogClient, produc
 def test_packed_records_are_answered_when_their_batch_is_split(bootstrap: str, client: LogClient) -> None:
     """The topic takes less than a batch holds. One record is too large by itself, and fails alone."""
     client._admin.create_topics({"narrow": {"num_partitions": 1, "configs": {"max.message.bytes": "3000"}}})
-    until(lambda: client.partition_count("narrow"), 10, "the topic")
+    until(lambda: client.partition_count("narrow"), what="the topic")
     values, answers = [b"%03d" % n * 100 for n in range(40)] + [bytes(4000)], {}
     with closing(LogProducer(bootstrap, linger_s=0.2)) as producer:
         until(lambda: producer.append_now("narrow", 0, None, b"first") == 0)
         for value in values:
             producer.append("narrow", 0, None, value, lambda *answer, value=value: answers.update({value: answer}))
-        until(lambda: len(answers) == len(values), 20, "an answer for each")
+        until(lambda: len(answers) == len(values), what="an answer for each")
     assert isinstance(answers.pop(values[-1])[2], StopError)
     records = client.read("narrow", 0, 1, len(values))
     assert answers == {record.value: (record.offset, answers[record.value][1], None) for record in records}
@@ -144,7 +144,7 @@ def test_packed_records_fail_with_their_batch(embedded_log: EmbeddedLog) -> None
         with mock.patch.object(producer._producer, "send", wraps=producer._producer.send) as send:
             for n in range(50):
                 producer.append(LOG_BATCHES, 0, None, b"value", lambda *answer, n=n: answers.append((n, *answer)))
-    until(lambda: len(answers) >= 50, 10, "an answer for each")
+    until(lambda: len(answers) >= 50, what="an answer for each")
     assert [(n, offset, type(error)) for n, offset, _, error in answers] == [(n, -1, RetryError) for n in range(50)]
     assert send.call_count < 5
 
@@ -161,7 +161,6 @@ def test_what_is_deleted_or_not_there_is_said(client: LogClient, producer: LogPr
         list(hasty.read(LOG_BATCHES, 1, offset + 5, offset + 12))
 
 
-@pytest.mark.timeout(60)
 def test_a_log_that_is_not_there_is_a_retry() -> None:
     """Nobody listens: RetryError within seconds, from both."""
     nowhere = f"127.0.0.1:{free_port()}"
@@ -171,7 +170,6 @@ def test_a_log_that_is_not_there_is_a_retry() -> None:
         LogProducer(nowhere)
 
 
-@pytest.mark.timeout(60)
 def test_a_log_that_was_started_again_is_another_connection(tmp_path: Path) -> None:
     """Of a producer and of a client, also where they had nothing under way: an append's answer finds another number, so
     that nobody takes it for one of the log as it was. Without a restart the number stays."""
@@ -192,7 +190,7 @@ def test_a_log_that_was_started_again_is_another_connection(tmp_path: Path) -> N
 
                 answered.clear()
                 producer.append(LOG_BATCHES, 0, None, b"x", done)
-                assert answered.wait(20)
+                assert answered.wait(DEADLINE_S)
 
             def asked() -> int:
                 client.offsets(LOG_BATCHES, 0)
@@ -213,7 +211,7 @@ def test_a_log_that_was_started_again_is_another_connection(tmp_path: Path) -> N
             log.start()
             append()
             append()
-            assert until(asked_again, 20, "the log's answer") > before
+            assert until(asked_again, what="the log's answer") > before
     assert [offset for offset, _ in answers] == [0, 1, 2, 3, 4]
     first, *others = (connections for _, connections in answers)
     assert others[:2] == [first, first]
@@ -231,18 +229,18 @@ def test_a_member_whose_log_stands_still_waits_quietly(embedded_log: EmbeddedLog
     member = Member(settings, lambda members: dict.fromkeys(members, b"all"), lambda: None)
     member.start()
     try:
-        until(lambda: member.state == "joined", 30, "the group")
+        until(lambda: member.state == "joined", what="the group")
         joined_s = time.monotonic()
-        until(lambda: time.monotonic() - joined_s > 1.5, 10, "a fetch that was under way to return")
+        until(lambda: time.monotonic() - joined_s > 1.5, what="a fetch that was under way to return")
         embedded_log.process.signal(signal.SIGSTOP)
         began_s, used_s = time.monotonic(), time.process_time()
-        until(lambda: time.monotonic() - began_s > 4.0, 10, "a while without the log")
+        until(lambda: time.monotonic() - began_s > 4.0, what="a while without the log")
         used_s = time.process_time() - used_s
         left = sum(type(each).__name__ == "KafkaTimeoutError" for each in gc.get_objects())
         embedded_log.process.signal(signal.SIGCONT)
         assert left < 500, f"{left} errors are kept"
         assert used_s < 2.0, f"{used_s:.1f} s of a processor in 4 s"
-        until(lambda: member.state == "joined" and member.latest is not None, 30, "the group again")
+        until(lambda: member.state == "joined" and member.latest is not None, what="the group again")
     finally:
         embedded_log.process.signal(signal.SIGCONT)
         member.close()
@@ -275,8 +273,8 @@ def test_a_join_that_takes_longer_than_a_poll_is_finished(embedded_log: Embedded
     monkeypatch.setattr(membership, "connected", noted)
     monkeypatch.setattr(BaseCoordinator, "_do_join_and_sync_async", slow_join)
     with member("one") as one:
-        generation, _ = until(lambda: one.latest, 20, "the group")
+        generation, _ = until(lambda: one.latest, what="the group")
         consumers[0]._coordinator._assignment_snapshot = {}
-        until(lambda: one.latest[0] > generation, 10, "a generation that knows the partitions")
+        until(lambda: one.latest[0] > generation, what="a generation that knows the partitions")
         with member("two") as two:
-            until(lambda: one.latest == two.latest and one.latest[1] == b"2", 20, "a generation of both")
+            until(lambda: one.latest == two.latest and one.latest[1] == b"2", what="a generation of both")

@@ -21,7 +21,7 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, 
 from stream_jobs.kafka_client import LogClient, ensure_topics
 from tests.kit.kafka_nodes import KafkaNodes, kafka_nodes
 from tests.kit.shards_chain import PARTITIONS, ShardsChain
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -44,7 +44,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KafkaNodes]:
 def chain(nodes: KafkaNodes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShardsChain]:
     """Devices, bridge and worker under load from the first kill to the last."""
     with ShardsChain(nodes, tmp_path_factory.mktemp("chain"), devices=DEVICES) as found:
-        until(lambda: found.landed() > 300, 60, "rows in the lake")
+        until(lambda: found.landed() > 300, what="rows in the lake")
         yield found
 
 
@@ -69,7 +69,7 @@ def test_a_topic_with_one_replica_is_refused(nodes: KafkaNodes) -> None:
         with pytest.raises(StopError, match=f"{LOG_TABLES} has 1 replica and the log has 3 brokers; 3 are needed"):
             ensure_topics(nodes.bootstrap_servers, 2)
         admin.delete_topics(TOPICS)
-        until(lambda: not set(TOPICS) & set(admin.list_topics()), 20, "the topics to be gone")
+        until(lambda: not set(TOPICS) & set(admin.list_topics()), what="the topics to be gone")
 
 
 def test_new_topics_are_replicated_whatever_the_default_is(nodes: KafkaNodes) -> None:
@@ -124,7 +124,7 @@ def whole_again(nodes: KafkaNodes, chain: ShardsChain) -> int:
     for node in nodes.cluster.nodes:
         if node.number not in nodes.cluster.pids:
             nodes.cluster.start_node(node.number)
-    until(nodes.in_sync, 90, "every replica to be in sync again", poll_s=0.1)
+    until(nodes.in_sync, 2 * DEADLINE_S, "every replica to be in sync again", poll_s=0.1)
     chain.quiet()
     rows = chain.check()
     chain.go_on()
@@ -146,7 +146,7 @@ def test_the_quorum_leader_is_killed(nodes: KafkaNodes, chain: ShardsChain) -> N
     times, rows = [], 0
     for _ in range(KILLS):
         times.append(recovered(chain, nodes.kill(leader := nodes.quorum_leader())))
-        until(lambda: nodes.quorum_leader() not in (leader, -1), 10, "another leader of the quorum")
+        until(lambda: nodes.quorum_leader() not in (leader, -1), what="another leader of the quorum")
         rows = whole_again(nodes, chain)
     report("the quorum's leader killed", times, rows)
 
@@ -159,7 +159,7 @@ def test_a_partition_leader_is_killed(nodes: KafkaNodes, chain: ShardsChain) -> 
         quorum_leader = nodes.quorum_leader()
         leader = next((one for one in leaders if one != quorum_leader), leaders[0])
         times.append(recovered(chain, nodes.kill(leader)))
-        until(lambda: leader not in {part["leader_id"] for part in nodes.partitions()}, 10, "another leader")  # noqa: B023
+        until(lambda: leader not in {part["leader_id"] for part in nodes.partitions()}, what="another leader")  # noqa: B023
         rows = whole_again(nodes, chain)
     report("a partition's leader killed", times, rows)
 
@@ -171,9 +171,9 @@ def test_two_nodes_are_killed_and_one_returns(nodes: KafkaNodes, chain: ShardsCh
         leader = nodes.quorum_leader()
         other = leader % 3 + 1
         nodes.kill(leader, other)
-        until(lambda: stopped(chain), 20, "the bridge to say that the log does not take records")
+        until(lambda: stopped(chain), what="the bridge to say that the log does not take records")
         ends = [device.trimmed for device in chain.devices]
-        until(lambda: not (chain.bridge.status() or {})["in_flight_records"], 20, "nothing under way")
+        until(lambda: not (chain.bridge.status() or {})["in_flight_records"], what="nothing under way")
         assert [device.trimmed for device in chain.devices] == ends
         print(f"figure: with one node: {stopped(chain)}")
         returned_s = time.monotonic()
@@ -195,7 +195,7 @@ def test_all_nodes_are_killed_and_return(nodes: KafkaNodes, chain: ShardsChain) 
     for _ in range(KILLS):
         trimmed = {device.name: device.trimmed for device in chain.devices}
         nodes.kill(1, 2, 3)
-        until(lambda: stopped(chain), 20, "the bridge to say that the log does not answer")
+        until(lambda: stopped(chain), what="the bridge to say that the log does not answer")
         returned_s = time.monotonic()
         for node in nodes.cluster.nodes:
             nodes.cluster.start_node(node.number)

@@ -109,13 +109,15 @@ def test_a_function_sees_a_message_once_where_filters_overlap(tmp_path: Path, ve
 
             # Retained: whenever the agent's subscriptions come, they find it.
             client.publish("hall/7/energy", b"1", retain=True)
-            until(lambda: all(rows().get(name) for name in ("everything", "energy")), 30, f"rows of both, not {rows()}")
+            until(
+                lambda: all(rows().get(name) for name in ("everything", "energy")), what=f"rows of both, not {rows()}"
+            )
             before = rows()
             for _ in range(3):
                 client.publish("hall/7/energy", b"2")
             client.publish("hall/7/end", b"")
-            until(lambda: rows()["everything"] >= before["everything"] + 4, 30, "the last message")
-            until(lambda: rows()["energy"] >= before["energy"] + 3, 30, "the last value")
+            until(lambda: rows()["everything"] >= before["everything"] + 4, what="the last message")
+            until(lambda: rows()["energy"] >= before["energy"] + 3, what="the last value")
             assert {name: count - before[name] for name, count in rows().items()} == {"everything": 4, "energy": 3}
 
 
@@ -128,8 +130,8 @@ def test_a_time_in_another_unit_is_said(embedded_mqtt: EmbeddedMqtt, tmp_path: P
     )  # fmt: skip
     with Product(tmp_path / "run", "agent-d", command) as agent:
         # Each function is called at its start, and says what it has to say then.
-        until(lambda: agent.tail().count("runs\n") == 3, 30, "three functions")
-        until(lambda: re.search("WARNING.*in_nanoseconds", agent.tail()), 30, "the last warning")
+        until(lambda: agent.tail().count("runs\n") == 3, what="three functions")
+        until(lambda: re.search("WARNING.*in_nanoseconds", agent.tail()), what="the last warning")
         assert agent.terminate() == 0
         for name in ("in_seconds", "in_milliseconds"):
             assert re.search(f"WARNING.*{name}", agent.tail()), agent.tail()

@@ -19,7 +19,7 @@ import pytest
 
 from tests.kit.forked import Forked, run_bytes
 from tests.kit.landed_lake import landed_lake
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 ROOT = Path(__file__).parents[2]
 _ENDLESS = "SELECT count(*) FROM range(1000000) a, range(1000000) b WHERE hash(a.range) % 7 = hash(b.range) % 11 + 1"
@@ -69,7 +69,7 @@ def _on_terminal(*words: str, columns: int = 80, **environment: str) -> tuple[st
             break
         got += part
     os.close(ours)
-    return got.decode(errors="replace").replace("\r\n", "\n"), process.wait(60)
+    return got.decode(errors="replace").replace("\r\n", "\n"), process.wait(DEADLINE_S)
 
 
 @pytest.mark.long
@@ -175,9 +175,9 @@ def test_ctrl_c_ends_a_query_at_once(directory: str, tmp_path: Path, form: str) 
     with subprocess.Popen(
         command, env=_environment(TMPDIR=str(spill)), stdout=subprocess.PIPE, stderr=subprocess.PIPE
     ) as process:
-        until(lambda: list(spill.iterdir()), 30)
+        until(lambda: list(spill.iterdir()))
         process.send_signal(signal.SIGINT)
-        _, err = process.communicate(timeout=30)
+        _, err = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, err) == (130, b"")
     assert list(output.iterdir()) == []
     assert list(spill.iterdir()) == []
@@ -190,7 +190,7 @@ def test_ctrl_c_ends_a_long_answer_too(directory: str) -> None:
         assert process.stdout is not None
         process.stdout.read(100_000)
         process.send_signal(signal.SIGINT)
-        _, err = process.communicate(timeout=30)
+        _, err = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, err) == (130, b"")
 
 
@@ -205,7 +205,7 @@ def test_a_reader_that_has_seen_enough_is_no_error(directory: str, form: str) ->
         process.stdout.read(1)
         process.stdout.close()
         assert process.stderr.read() == b""
-        assert process.wait(60) == 0
+        assert process.wait(DEADLINE_S) == 0
 
 
 @pytest.mark.long

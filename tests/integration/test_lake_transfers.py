@@ -129,7 +129,7 @@ def test_a_holder_that_is_away_hands_over(tmp_path: Path, how: str, point: str) 
             holder.send_signal(signal.SIGCONT)
         holder.stdin.write("go\n")
         holder.stdin.flush()
-        until(lambda: holder.poll() is not None, 60, "the holder to end")
+        until(lambda: holder.poll() is not None, what="the holder to end")
         assert holder.returncode == 0
     assert sorted(here.query("FROM held").arrow()["n"].to_pylist()) == list(range(APPENDS))
     assert here.query("FROM mine").arrow().num_rows == 1

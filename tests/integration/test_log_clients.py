@@ -14,7 +14,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 from kafka.errors import KafkaError, MessageSizeTooLargeError, TopicAlreadyExistsError
 
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .log_server import LogServer
 
@@ -67,7 +67,7 @@ def read(log: LogServer, topic: str, count: int, start: int | None = None) -> li
                 values.extend(record.value for record in records)
             return len(values) >= count
 
-        until(enough, 15, f"{count} records of {topic}")
+        until(enough, what=f"{count} records of {topic}")
         return values
     finally:
         consumer.close()
@@ -111,7 +111,7 @@ def test_log_append_time(log: LogServer, admin: KafkaAdminClient) -> None:
     partition = TopicPartition("timed", 0)
     consumer.assign([partition])
     consumer.seek(partition, 0)
-    (records,) = until(lambda: consumer.poll(200), 10, "the record").values()
+    (records,) = until(lambda: consumer.poll(200), what="the record").values()
     assert (records[0].timestamp, records[0].timestamp_type) == (sent.timestamp, 1)
     found = consumer.offsets_for_times({partition: sent.timestamp})[partition]
     assert (found.offset, found.timestamp) == (0, sent.timestamp)
@@ -144,7 +144,7 @@ def test_deleted_records_are_gone(log: LogServer, admin: KafkaAdminClient) -> No
     assert consumer.beginning_offsets([partition]) == {partition: 30}
     log.kill()
     log.start()
-    assert until(lambda: consumer.beginning_offsets([partition]), 10) == {partition: 30}
+    assert until(lambda: consumer.beginning_offsets([partition])) == {partition: 30}
     assert consumer.end_offsets([partition]) == {partition: 40}
     consumer.close()
     assert send(log, "deleted", [b"next"]) == [40]
@@ -181,7 +181,7 @@ def test_aiokafka(log: LogServer, admin: KafkaAdminClient) -> None:
         async with AIOKafkaConsumer(
             "aio", bootstrap_servers=log.bootstrap, group_id="aio", auto_offset_reset="earliest"
         ) as consumer:
-            async with asyncio.timeout(15):
+            async with asyncio.timeout(DEADLINE_S):
                 while len(values) < 100:
                     values.append((await consumer.getone()).value)
             await consumer.commit()
@@ -198,11 +198,11 @@ def test_malformed_bytes_cost_one_connection(log: LogServer, admin: KafkaAdminCl
         struct.pack(">i", 2**30) + b"x" * 100,
         b"\0\0\0\x0a\0\0\0\x08" + b"\xff" * 6,
     ):
-        with socket.create_connection(("127.0.0.1", log.port), timeout=5) as connection:
+        with socket.create_connection(("127.0.0.1", log.port), timeout=DEADLINE_S) as connection:
             connection.sendall(data)
             assert connection.recv(1) == b""
     assert admin.list_topics() is not None
-    until(lambda: log.status()["requests_malformed"] >= 3, 5, "the counter")
+    until(lambda: log.status()["requests_malformed"] >= 3, what="the counter")
 
 
 def test_a_second_process_is_told_who_holds_the_directory(log: LogServer) -> None:
@@ -222,10 +222,10 @@ def test_a_full_log_refuses_until_records_are_deleted(tmp_path: Path) -> None:
         assert len(send(full, "t", [b"x" * 12_000] * 9, batch_size=0)) == 9
         producer = KafkaProducer(bootstrap_servers=full.bootstrap, acks="all", retry_backoff_ms=50)
         future = producer.send("t", b"late", partition=0)
-        until(lambda: full.status()["alarms"], 5, "the alarm")
+        until(lambda: full.status()["alarms"], what="the alarm")
         assert not future.is_done
         admin.delete_records({TopicPartition("t", 0): 9})
         assert future.get(20).offset == 9
-        until(lambda: not full.status()["alarms"], 5, "the end of the alarm")
+        until(lambda: not full.status()["alarms"], what="the end of the alarm")
         producer.close()
         admin.close()

@@ -14,7 +14,7 @@ from kafka import errors as kafka_errors
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 
 from stream_jobs.log.segment import AHEAD_BYTES
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .log_server import LogServer
 
@@ -70,7 +70,7 @@ def read_all(log: LogServer) -> dict[int, tuple[bytes, bytes | None]]:
                 found[record.offset] = (record.key, record.value)
         return bool(consumer.position(PARTITION) >= end)
 
-    until(complete, 20, "the end")
+    until(complete, what="the end")
     consumer.close()
     return found
 
@@ -94,27 +94,28 @@ def test_killed_inside_a_pass(tmp_path: Path, point: str) -> None:
                 for key in range(KEYS):
                     value = b"%d " % number + b"x" * SIZE
                     futures.append((b"k%d" % key, value, producer.send("t", value, key=b"k%d" % key)))
-            until(lambda: not log.product.alive, 30, f"the kill at {point}")
+            until(lambda: not log.product.alive, what=f"the kill at {point}")
             log.start()
             for key, value, future in futures:
                 written[future.get(30).offset] = (key, value)
         assert sorted(written) == list(range(KEYS * ROUNDS))
         last = {key: offset for offset, (key, _) in sorted(written.items())}
-        until(lambda: len(read_all(log)) < len(written) / 2, 30, "compaction", 0.3)
+        until(lambda: len(read_all(log)) < len(written) / 2, what="compaction", poll_s=0.3)
         assert log.status()["alarms"] == []
         found = read_all(log)
         assert found.items() <= written.items()
         assert set(last.values()) <= found.keys()
         directory = tmp_path / "log" / "t-0"
         until(
-            lambda: {path.suffix for path in directory.iterdir()} <= {".log", ".seal"}, 10, "nothing unfinished is left"
+            lambda: {path.suffix for path in directory.iterdir()} <= {".log", ".seal"},
+            what="nothing unfinished is left",
         )
 
         def counted() -> bool:
             stored = sum(path.stat().st_size for path in directory.glob("*.log"))
             return 0 <= stored - int(log.status()["bytes"]) <= AHEAD_BYTES
 
-        until(counted, 10, "the bytes of all files in the status")
+        until(counted, what="the bytes of all files in the status")
 
 
 @pytest.mark.long
@@ -126,7 +127,7 @@ def test_deleted_records_are_gone_for_good(tmp_path: Path) -> None:
         with producing(log) as producer:
             for number in range(1000):
                 producer.send("t", b"%d " % number + b"x" * 500)
-            producer.flush(20)
+            producer.flush(DEADLINE_S)
 
         def on_disk() -> int:
             try:
@@ -146,7 +147,7 @@ def test_deleted_records_are_gone_for_good(tmp_path: Path) -> None:
             with pytest.raises(kafka_errors.OffsetOutOfRangeError):
                 admin.delete_records({PARTITION: wrong})
         assert admin.delete_records({PARTITION: -1})[PARTITION]["low_watermark"] == 1000
-        until(lambda: on_disk() == 0, 10, "an empty disk")
+        until(lambda: on_disk() == 0, what="an empty disk")
         log.kill()
         log.start()
         assert read_all(log) == {}
@@ -166,14 +167,14 @@ def test_retention_where_a_topic_asks_for_it(tmp_path: Path) -> None:
             for _ in range(1000):
                 producer.send("t", b"x" * 1000)
                 producer.send("kept", b"x" * 1000)
-            producer.flush(20)
+            producer.flush(DEADLINE_S)
         stored = tmp_path / "log" / "t-0"
-        until(lambda: sum(path.stat().st_size for path in stored.glob("*.log")) < 280_000, 10, "retention by size")
+        until(lambda: sum(path.stat().st_size for path in stored.glob("*.log")) < 280_000, what="retention by size")
         left = len(read_all(log))
-        until(lambda: log.status()["records_expired"] == 1000 - left, 5, "the count")
+        until(lambda: log.status()["records_expired"] == 1000 - left, what="the count")
         resource = ConfigResource(ConfigResourceType.TOPIC, "t", {"retention.ms": "1"})
         admin.alter_configs([resource], incremental=True)
-        until(lambda: log.status()["records_expired"] == 1000, 10, "retention by age")
+        until(lambda: log.status()["records_expired"] == 1000, what="retention by age")
         assert read_all(log) == {}
         assert sum(path.stat().st_size for path in (tmp_path / "log" / "kept-0").glob("*.log")) > 1_000_000
         admin.close()

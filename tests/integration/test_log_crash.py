@@ -14,7 +14,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 from kafka.errors import KafkaError
 
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .log_server import LogServer
 
@@ -47,7 +47,7 @@ def read_all(log: LogServer) -> list[list[bytes]]:
                 values[record.partition].append(record.value)
         return all(len(values[each.partition]) >= end for each, end in ends.items())
 
-    until(complete, 20, "all records")
+    until(complete, what="all records")
     consumer.close()
     return values
 
@@ -94,9 +94,9 @@ def test_nothing_acknowledged_is_lost_or_doubled(log: LogServer) -> None:
     try:
         for kill in range(KILLS):
             before = sum(map(len, acked))
-            until(lambda before=before: sum(map(len, acked)) > before + 200, 20, "traffic")
+            until(lambda before=before: sum(map(len, acked)) > before + 200, what="traffic")
             time.sleep(chance.uniform(0, 0.1))
-            until(lambda: sum(map(len, sent)) > sum(map(len, acked)), 5, "records in flight", 0.0005)
+            until(lambda: sum(map(len, sent)) > sum(map(len, acked)), what="records in flight", poll_s=0.0005)
             log.kill()
             if kill % 2:
                 last = max((log.directory / "log" / f"t-{chance.randrange(PARTITIONS)}").glob("*.log"))
@@ -105,9 +105,9 @@ def test_nothing_acknowledged_is_lost_or_doubled(log: LogServer) -> None:
             log.start()
     finally:
         stop.set()
-        thread.join(30)
+        thread.join(DEADLINE_S)
         try:
-            producer.flush(timeout=40)
+            producer.flush(timeout=DEADLINE_S)
         finally:
             producer.close(timeout=5)
     assert not failed, f"seed {seed}: {failed[0]!r}"
@@ -136,5 +136,5 @@ def test_a_restart_changes_nothing_for_an_open_consumer(log: LogServer) -> None:
         except KafkaError:
             return []
 
-    assert until(received, 15, "the record") == [b"after"]
+    assert until(received, what="the record") == [b"after"]
     consumer.close()

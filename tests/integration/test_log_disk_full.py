@@ -11,7 +11,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 
 from tests.kit.required import requires
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .log_server import LogServer
 
@@ -49,25 +49,27 @@ def test_a_full_disk_loses_nothing_and_goes_on_by_itself(small: LogServer) -> No
         delivery_timeout_ms=110_000,
     )
     futures = [producer.send("t", b"%d " % number + b"x" * SIZE) for number in range(RECORDS)]
-    until(lambda: any("No space left" in each for each in small.status()["alarms"]), 30, "the alarm")
+    until(lambda: any("No space left" in each for each in small.status()["alarms"]), what="the alarm")
     taken = sum(future.is_done and future.succeeded() for future in futures)
     assert 500 < taken < RECORDS
     small.kill()
     small.start()
     assert read(small, 0)[:taken] == list(range(taken)), "what was acknowledged is there"
     # A segment less than all, so that the records behind are seen to stay.
-    until(lambda: any("No space left" in each for each in small.status()["alarms"]), 30, "the alarm, after the restart")
+    until(
+        lambda: any("No space left" in each for each in small.status()["alarms"]), what="the alarm, after the restart"
+    )
     deleted = 0
     while deleted < RECORDS - 1500:
-        end = until(lambda deleted=deleted: (at := len(read(small, deleted))) > 500 and deleted + at, 30, "more")
+        end = until(lambda deleted=deleted: (at := len(read(small, deleted))) > 500 and deleted + at, what="more")
         deleted = end - 100
         admin.close()
         admin = KafkaAdminClient(bootstrap_servers=small.bootstrap)
         assert admin.delete_records({PARTITION: deleted})[PARTITION]["low_watermark"] == deleted
-    producer.flush(60)
+    producer.flush(DEADLINE_S)
     assert [future.get(20).offset for future in futures] == list(range(RECORDS)), "each once, in order"
     assert read(small, deleted) == list(range(deleted, RECORDS))
-    until(lambda: small.status()["alarms"] == [], 10, "no alarm any more")
+    until(lambda: small.status()["alarms"] == [], what="no alarm any more")
     producer.close(timeout=5)
     admin.close()
 
@@ -85,6 +87,6 @@ def read(log: LogServer, start: int) -> list[int]:
             found.extend(int(record.value.split()[0]) for record in records)
         return bool(consumer.position(PARTITION) >= end)
 
-    until(complete, 20, "the end")
+    until(complete, what="the end")
     consumer.close()
     return found

@@ -60,12 +60,11 @@ def test_a_faust_worker(tmp_path: Path) -> None:
                     values.extend(record.value for record in records)
                 return len(values) >= 100
 
-            until(complete, 30, "all numbers")
+            until(complete, what="all numbers")
             assert sorted(map(int, values)) == list(range(100))
             until(
                 lambda: {50} == {each.offset for each in admin.list_group_offsets("tried")["tried"].values()},
-                10,
-                "commits of both partitions",
+                what="commits of both partitions",
             )
             assert "tried-counts-changelog" in admin.list_topics()
             consumer.close()

@@ -17,7 +17,7 @@ from kafka.protocol.consumer import FetchResponse
 from kafka.protocol.metadata import MetadataRequest
 
 from tests.kit.processes import ROOT
-from tests.kit.wait import PATIENCE, until
+from tests.kit.wait import DEADLINE_S, PATIENCE, until
 
 from .log_server import LogServer
 from .log_wire import Wire, cpu_s, fetch, frame, hello, open_sockets, produce, rss_bytes
@@ -76,7 +76,7 @@ def healthy(log: LogServer) -> Iterator[Any]:
 
 def counted(log: LogServer, name: str, more: int, since: dict[str, Any]) -> None:
     """Wait until the status counts so many more, and check that it does not count others."""
-    until(lambda: log.status()[name] >= since[name] + more, 15, f"{more} more {name} after {since[name]}")
+    until(lambda: log.status()[name] >= since[name] + more, what=f"{more} more {name} after {since[name]}")
     assert log.status()[name] == since[name] + more
 
 
@@ -144,7 +144,7 @@ def test_a_long_poll_ends_for_each_of_its_reasons(log: LogServer) -> None:
         reader.socket.settimeout(0.3)
         with pytest.raises(TimeoutError):
             reader.answer()
-        reader.socket.settimeout(20)
+        reader.socket.settimeout(DEADLINE_S)
         writer.append("other", [b"c" * 1000])
         answer = reader.answer()
         assert all(each * 1000 in answer for each in (b"a", b"b", b"c"))
@@ -295,7 +295,7 @@ def test_malformed_bytes_end_their_connection_only(log: LogServer, healthy: Any,
     with Wire(log.port) as wire:
         with contextlib.suppress(ConnectionError):
             wire.send(MALFORMED[name])
-        assert wire.is_closed_by_log(5)
+        assert wire.is_closed_by_log()
     healthy()
     counted(log, "requests_malformed", 1, before)
 
@@ -307,7 +307,7 @@ def test_a_flood_of_malformed_requests_is_one_alarm(tmp_path: Path) -> None:
         for number in range(500):
             with Wire(server.port) as wire, contextlib.suppress(ConnectionError):
                 wire.send(list(MALFORMED.values())[number % 3])
-                wire.is_closed_by_log(5)
+                wire.is_closed_by_log()
         until(lambda: server.status()["requests_malformed"] == 500)
         (alarm,) = server.status()["alarms"]
         assert "500 malformed requests" in alarm

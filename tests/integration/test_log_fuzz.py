@@ -169,7 +169,7 @@ def test_damaged_requests(log: LogServer, recorded: list[bytes]) -> None:
         wire.close()
     assert log.product.alive
     assert log.product.pid == pid
-    until(lambda: log.status()["connections"] == 0, 20)
+    until(lambda: log.status()["connections"] == 0)
     status = log.status()
     mistakes = re.findall(r"closed: \w+\(.*", log.product.stderr_path.read_text("utf-8"))
     print(
@@ -305,7 +305,7 @@ def test_each_other_request_is_closed(log: LogServer) -> None:
     for key, version in others:
         with Wire(log.port) as wire:
             wire.send(struct.pack(">ihhih", 10, key, version, 1, -1))
-            assert wire.is_closed_by_log(5), (key, version)
+            assert wire.is_closed_by_log(), (key, version)
     assert log.fresh_status()["requests_unsupported"] == before["requests_unsupported"] + len(others)
 
 

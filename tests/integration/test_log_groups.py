@@ -11,7 +11,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetad
 from kafka.admin import NewTopic
 
 from tests.kit.group_members import polled, shares
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .log_server import LogServer
 
@@ -55,7 +55,7 @@ def consumer_of(log: LogServer, group: str, instance: str | None = None) -> Kafk
     )
 
 
-def has(consumer: KafkaConsumer, partitions: int, timeout_s: float = 10) -> None:
+def has(consumer: KafkaConsumer, partitions: int, timeout_s: float = DEADLINE_S) -> None:
     """Poll until the consumer has that many partitions.
 
     A poll that ends in the middle of a rebalance makes kafka-python join once more, so polls are long here.
@@ -85,8 +85,8 @@ def test_two_members_share_and_one_takes_over(log: LogServer) -> None:
         assert other.stdout.readline() == f"assigned {PARTITIONS // 2}\n"
     finally:
         other.kill()
-        other.communicate(timeout=10)
-    has(first, PARTITIONS, timeout_s=8)
+        other.communicate(timeout=DEADLINE_S)
+    has(first, PARTITIONS)
     first.close()
 
 
@@ -99,7 +99,7 @@ def test_a_killed_static_member_is_back_before_anyone_notices(log: LogServer) ->
     assert other.stdout is not None
     assert other.stdout.readline()
     other.kill()
-    other.communicate(timeout=10)
+    other.communicate(timeout=DEADLINE_S)
     admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)
     back = member(log, "static", "two", session_ms=60_000)
     try:
@@ -112,7 +112,7 @@ def test_a_killed_static_member_is_back_before_anyone_notices(log: LogServer) ->
         assert {each["group_instance_id"] for each in described["members"]} == {"one", "two"}
     finally:
         back.kill()
-        back.communicate(timeout=10)
+        back.communicate(timeout=DEADLINE_S)
         admin.close()
         first.close()
 
@@ -121,8 +121,8 @@ def test_a_member_that_leaves_is_replaced_at_once(log: LogServer) -> None:
     """Closing a consumer gives its partitions to the other without waiting for a timeout."""
     with polled(consumer_of(log, "leave")) as first:
         with polled(consumer_of(log, "leave")) as second:
-            until(lambda: shares([first, second]) == [PARTITIONS // 2, PARTITIONS // 2], 10, "half each")
-        until(lambda: len(first.assignment()) == PARTITIONS, 10, "all of them")
+            until(lambda: shares([first, second]) == [PARTITIONS // 2, PARTITIONS // 2], what="half each")
+        until(lambda: len(first.assignment()) == PARTITIONS, what="all of them")
 
 
 def test_commits_survive_kill_9(log: LogServer) -> None:
@@ -147,7 +147,7 @@ def test_commits_survive_kill_9(log: LogServer) -> None:
             seen.extend(record.value for record in records if record.partition == 0)
         return bool(seen)
 
-    until(next_value, 15, "a record")
+    until(next_value, what="a record")
     assert seen[0] == b"4"
     second.close()
 
@@ -161,7 +161,7 @@ def test_groups_are_listed_and_deleted(log: LogServer) -> None:
     assert "listed" in {group["group_id"] for group in admin.list_groups()}
     assert admin.delete_groups(["listed"]) == {"listed": "NonEmptyGroupError"}
     consumer.close()
-    until(lambda: admin.describe_groups(["listed"])["listed"]["group_state"] == "Empty", 5, "the group to be empty")
+    until(lambda: admin.describe_groups(["listed"])["listed"]["group_state"] == "Empty", what="the group to be empty")
     admin.delete_groups(["listed"])
     assert "listed" not in {group["group_id"] for group in admin.list_groups()}
     admin.close()

@@ -14,7 +14,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 from kafka.errors import PolicyViolationError
 
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 from .log_server import LogServer
 from .log_wire import Wire, open_files, rss_bytes
@@ -104,7 +104,7 @@ def test_a_thousand_partitions(tmp_path: Path) -> None:
             for each in everywhere
             for value in [expected[each][n]]
         ]
-        producer.flush(60)
+        producer.flush(DEADLINE_S)
         offsets: dict[TopicPartition, list[int]] = {}
         for each, future in sent:
             offsets.setdefault(each, []).append(future.get(0).offset)
@@ -168,10 +168,10 @@ def test_too_few_files_are_known_at_the_start(tmp_path: Path) -> None:
         log.files = 150
         log.product.command = log._command()
         log.product.start()
-        assert log.product.wait(15) == 1
+        assert log.product.wait() == 1
         assert "has 102 partitions and needs 170 open files; the limit is 150: raise it" in log.product.tail()
         log.files = 90
         log.product.command = log._command()
         log.product.start()
-        assert log.product.wait(15) == 1
+        assert log.product.wait() == 1
         assert "more partitions than the limit on open files of 90 allows; raise it" in log.product.tail()

@@ -118,7 +118,7 @@ def test_killed_while_a_topic_changes(tmp_path: Path) -> None:
             file.write_text(point)
             with pytest.raises(ConnectionError):
                 changed(log, change, name)
-            assert log.process.wait(10) == -9, point
+            assert log.process.wait() == -9, point
             file.unlink()
             log.start()
             assert changed(log, change, name) in (DONE, {"create": EXISTS, "grow": NO_MORE, "delete": GONE}[change])
@@ -128,7 +128,7 @@ def test_killed_while_a_topic_changes(tmp_path: Path) -> None:
                 assert committed(log, name) == {1: 3}, point
                 continue
             if change == "delete":
-                until(lambda name=name: not [*log.directory.glob(f"{name}-*")], 10, f"{name}'s records to go")  # type: ignore[misc]
+                until(lambda name=name: not [*log.directory.glob(f"{name}-*")], what=f"{name}'s records to go")  # type: ignore[misc]
                 assert changed(log, "create", name) == DONE, point
             assert committed(log, name) == {}, point
             assert values_of(log, name, 1) == {}, point

@@ -114,10 +114,10 @@ def taken(admin: Any, name: str, operation: ACLOperation) -> Iterator[None]:
 
     created = admin.create_acls(acls(ACL))
     assert not created["failed"], created
-    until(lambda: in_force() == 2, 10, "the right to be taken")
+    until(lambda: in_force() == 2, what="the right to be taken")
     yield
     admin.delete_acls(acls(ACLFilter))
-    until(lambda: in_force() == 0, 10, "the right to be back")
+    until(lambda: in_force() == 0, what="the right to be back")
 
 
 def _may_make_topics(servers: str) -> bool:
@@ -142,7 +142,7 @@ def test_missing_rights_are_named(rights: tuple[str, Any], tmp_path: Path) -> No
     ):
         ensure_topics(servers, 1)
     # Topics are made by the controller, which has an authorizer of its own.
-    until(lambda: _may_make_topics(servers), 10, "the right to make topics to be back")
+    until(lambda: _may_make_topics(servers), what="the right to make topics to be back")
     with closing(LogClient(servers)) as client, closing(LogProducer(servers)) as producer:
         for topic, operation, named in (
             (LOG_BATCHES, ACLOperation.DESCRIBE, "Describe"),

@@ -16,7 +16,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient
 from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services, embedded_services
 from tests.kit.shards_chain import PARTITIONS, ROWS, ShardsChain
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 FULL_BYTES = 500_000
 TRIMS_SOON = {"EDGEWATER_WORKER__LOG_KEPT_S": "0", "EDGEWATER_WORKER__UPKEEP_SHARE": "0.9"}
@@ -41,12 +41,12 @@ def test_what_has_landed_goes_and_nothing_else(tmp_path: Path) -> None:
 
 
 def _trim_and_kill(servers: str, chain: ShardsChain) -> None:
-    until(lambda: min(starts(servers)) > 0, 60, "every partition to lose its beginning")
+    until(lambda: min(starts(servers)) > 0, what="every partition to lose its beginning")
     for product in (chain.bridge, chain.worker):
         before = starts(servers)
         product.kill()
         product.start()
-        until(lambda before=before: min(starts(servers)) > min(before), 60, "more of it to go")  # type: ignore[misc]
+        until(lambda before=before: min(starts(servers)) > min(before), what="more of it to go")  # type: ignore[misc]
     with closing(LogClient(servers)) as client:
         known = client.committed_offsets(LOG_BATCHES)
     assert list(known) == ["edgewater-readings"]
@@ -68,7 +68,7 @@ def small_log(directory: Path, bytes_max: int) -> Iterator[tuple[EmbeddedLog, Sh
         chain = ShardsChain(services, directory, devices=12, options=("--checkpoint-records", "20"))
         chain.worker.environment = TRIMS_SOON
         with chain:
-            until(lambda: chain.landed() > 100, 60, "rows in the lake")
+            until(lambda: chain.landed() > 100, what="rows in the lake")
             yield log, chain
 
 
@@ -80,13 +80,15 @@ def test_a_full_log_keeps_what_has_not_landed(tmp_path: Path) -> None:
     with small_log(tmp_path, FULL_BYTES) as (log, chain):
         chain.worker.terminate()
         before = starts(log.bootstrap_servers)
-        until(lambda: any("bytes_max" in text for text in log.status()["alarms"]), 120, "the log to be full")
-        until(lambda: all(device.accepted - device.trimmed >= 40 for device in chain.devices), 60, "devices to fill up")
+        until(lambda: any("bytes_max" in text for text in log.status()["alarms"]), 2 * DEADLINE_S, "the log to be full")
+        until(
+            lambda: all(device.accepted - device.trimmed >= 40 for device in chain.devices), what="devices to fill up"
+        )
         assert starts(log.bootstrap_servers) == before
         assert log.status()["records_expired"] == 0
         chain.worker.start()
         reached = sum(chain.ends())
-        until(lambda: sum(chain.ends()) > reached + 500, 90, "the log to take more")
+        until(lambda: sum(chain.ends()) > reached + 500, 2 * DEADLINE_S, "the log to take more")
         chain.quiet()
         rows = chain.check()
     print(f"figure: a log of {FULL_BYTES} bytes was full without a worker: nothing deleted, {rows} rows once")
@@ -101,17 +103,21 @@ def test_what_a_limit_of_the_user_deletes_is_counted_and_told(tmp_path: Path) ->
         chain.worker.signal(signal.SIGSTOP)
         unread, servers = chain.ends(), log.bootstrap_servers
         _keep(servers, "60000")
-        until(lambda: all(a > b for a, b in zip(starts(servers), unread, strict=True)), 120, "unread records to expire")
+        until(
+            lambda: all(a > b for a, b in zip(starts(servers), unread, strict=True)),
+            2 * DEADLINE_S,
+            "unread records to expire",
+        )
         chain.drain()
         _keep(servers, "-1")
         chain.worker.signal(signal.SIGCONT)
-        until(lambda: len(_told(chain)) == PARTITIONS, 60, "the worker to tell")
+        until(lambda: len(_told(chain)) == PARTITIONS, what="the worker to tell")
         chain.resume()
         landed = chain.landed()
-        until(lambda: chain.landed() > landed + 300, 60, "more rows")
+        until(lambda: chain.landed() > landed + 300, what="more rows")
         chain.drain()
         told, expired = sum(_told(chain)), log.status()["records_expired"]
-        until(lambda: len(_lost(chain)) <= told, 60, "the rest to land")
+        until(lambda: len(_lost(chain)) <= told, what="the rest to land")
         lost = _lost(chain)
         assert 0 < len(lost) == told <= expired
     print(f"figure: {expired} records expired, {len(lost)} batches had not written, and as many are told as lost")

@@ -12,6 +12,7 @@ import pytest
 
 from edgewater.testing import FunctionKit
 from tests.kit.ports import free_port
+from tests.kit.wait import DEADLINE_S
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
@@ -40,11 +41,11 @@ def power_meter(port: int, *values: float) -> Iterator[None]:
         await server.serve_forever(background=True)
         return server
 
-    server = asyncio.run_coroutine_threadsafe(start(), loop).result(20)
+    server = asyncio.run_coroutine_threadsafe(start(), loop).result(DEADLINE_S)
     try:
         yield
     finally:
-        asyncio.run_coroutine_threadsafe(server.shutdown(), loop).result(20)
+        asyncio.run_coroutine_threadsafe(server.shutdown(), loop).result(DEADLINE_S)
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         loop.close()

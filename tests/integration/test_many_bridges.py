@@ -21,7 +21,7 @@ from stream_jobs.worker.faust_source import group_of
 from tests.kit.processes import Product
 from tests.kit.services import Services
 from tests.kit.shards_chain import ShardsChain
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 SESSION_S = 2.0
 STEPS = 10
@@ -35,7 +35,7 @@ def served(bridge: Product) -> frozenset[int]:
     return parse_shards(text) if text else frozenset()
 
 
-def settled(bridges: list[Product], timeout_s: float = 30) -> list[frozenset[int]]:
+def settled(bridges: list[Product], timeout_s: float = DEADLINE_S) -> list[frozenset[int]]:
     """Wait until the bridges serve every shard once between them, each some; who serves which."""
     shares: list[frozenset[int]] = []
 
@@ -59,11 +59,11 @@ def moved(before: list[frozenset[int]], after: list[frozenset[int]]) -> int:
 def flows(chain: ShardsChain, rows: int = 300) -> float:
     """Seconds until `rows` more rows are in the lake."""
     mark, began_s = chain.landed(), time.monotonic()
-    until(lambda: chain.landed() >= mark + rows, 60, f"{rows} more rows")
+    until(lambda: chain.landed() >= mark + rows, what=f"{rows} more rows")
     return time.monotonic() - began_s
 
 
-def all_progress(chain: ShardsChain, timeout_s: float = 60) -> float:
+def all_progress(chain: ShardsChain, timeout_s: float = DEADLINE_S) -> float:
     """Seconds until every device is told that a batch more of its own is durable."""
     before, began_s = [device.trimmed for device in chain.devices], time.monotonic()
     until(
@@ -114,13 +114,12 @@ def test_bridges_come_and_go_and_about_one_in_n_shards_move(services: Services, 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_weights_share_out_the_shards(services: Services, tmp_path: Path) -> None:
     """Weights 3, 1, 1: about three fifths for the first; a bridge of weight 0 serves none and is ready."""
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--weight", "3")) as chain:
         others = [chain.beside(chain.bridge_named(f"light-{n}", *OPTIONS, "--weight", "1")) for n in range(2)]
         idle = chain.beside(chain.bridge_named("idle", *OPTIONS, "--weight", "0"))
-        until(lambda: (idle.status() or {}).get("ready"), 30, "the bridge without shards to be ready")
+        until(lambda: (idle.status() or {}).get("ready"), what="the bridge without shards to be ready")
         shares = settled([chain.bridge, *others])
         assert 0.48 < len(shares[0]) / limits.SHARDS < 0.72, [len(share) for share in shares]
         flows(chain)
@@ -140,7 +139,7 @@ def test_two_bridges_own_a_shard_for_a_moment_and_a_paused_bridge_wakes(services
         flows(chain)
         os.kill(chain.bridge.pid, signal.SIGSTOP)
         try:
-            until(lambda: len(served(second)) == limits.SHARDS, 30, "the other bridge to take over")
+            until(lambda: len(served(second)) == limits.SHARDS, what="the other bridge to take over")
             assert len(served(chain.bridge)) > 0, "both say that they serve the same shards"
             flows(chain)
         finally:
@@ -154,13 +153,12 @@ def test_two_bridges_own_a_shard_for_a_moment_and_a_paused_bridge_wakes(services
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_two_processes_of_one_name_do_not_go_on_together(services: Services, tmp_path: Path) -> None:
     """The older ends with a sentence that says what to do; the newer serves on."""
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         twin = chain.bridge_named(chain.bridge.name, *OPTIONS, run_dir=tmp_path / "twin")
         chain.beside(twin)
-        until(lambda: not chain.bridge.alive, 30, "the older of the two to end")
+        until(lambda: not chain.bridge.alive, what="the older of the two to end")
         assert chain.bridge.returncode == 1
         assert "another process has joined group edgewater-bridges as bridge" in chain.bridge.tail()
         settled([twin])
@@ -177,19 +175,18 @@ def consumed(chain: ShardsChain) -> list[int]:
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_a_device_offline_longer_than_anything_is_kept(services: Services, tmp_path: Path) -> None:
     """All its records are landed and deleted from the log; the bridge that it comes back to is a new one. What it
     sends again is known, what it has left is taken."""
     with ShardsChain(services, tmp_path, devices=4, options=OPTIONS) as chain:
         device = chain.devices[0]
-        until(lambda: device.trimmed > 20, 30, "batches of the device")
+        until(lambda: device.trimmed > 20, what="batches of the device")
         device.pause()
         flows(chain)
         # It has not been told of its last batches: what it knew before is what it says now.
         device.trimmed = max(0, device.trimmed - 10)
         chain.quiet(others_of=device)
-        until(lambda: consumed(chain) == chain.ends(), 30, "all that the log has to land")
+        until(lambda: consumed(chain) == chain.ends(), what="all that the log has to land")
         landed = chain.landed()
         chain.bridge.terminate()  # writes checkpoints of all that it has
         client = LogClient(services.bootstrap_servers)
@@ -210,7 +207,6 @@ def test_a_device_offline_longer_than_anything_is_kept(services: Services, tmp_p
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_group_offsets_reset(services: Services, tmp_path: Path) -> None:
     """The worker group's offsets are deleted while no worker runs: the lake decides: nothing lands again."""
     with ShardsChain(services, tmp_path, devices=8, options=OPTIONS) as chain:
@@ -221,10 +217,10 @@ def test_group_offsets_reset(services: Services, tmp_path: Path) -> None:
         try:
             group = group_of(DEFAULT_JOB)
             assert admin.list_group_offsets(group)
-            until(lambda: _deleted(admin, group), 30, "the group to be empty and deleted")
+            until(lambda: _deleted(admin, group), what="the group to be empty and deleted")
         finally:
             admin.close()
-        until(lambda: sum(device.accepted for device in chain.devices) > mark + 100, 30, "batches that nobody lands")
+        until(lambda: sum(device.accepted for device in chain.devices) > mark + 100, what="batches that nobody lands")
         chain.worker.start()
         flows(chain)
         chain.quiet()

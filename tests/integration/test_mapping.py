@@ -29,7 +29,7 @@ from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient, RawClient
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 PARTITIONS = 2
 CONFIG = """
@@ -69,7 +69,7 @@ def status(process: Product) -> dict[str, Any]:
 
 def ready(process: Product) -> None:
     """Wait until it takes messages."""
-    until(lambda: status(process).get("ready"), 40, f"mapping ready\n{process.tail()}")
+    until(lambda: status(process).get("ready"), what=f"mapping ready\n{process.tail()}")
 
 
 def deduplicated(log: EmbeddedLog | Any) -> tuple[Counter[tuple[Any, ...]], list[tuple[str, str]], int]:
@@ -111,8 +111,8 @@ def test_messages_become_rows_and_dead_letters(services: Services) -> None:
         devices.publish("sensors/attic/temperature", b"warm")
         devices.publish("sensors/attic/temperature", b'{"value":')
         devices.publish("zigbee2mqtt/bridge/state", b'{"state":"online"}')
-        until(lambda: status(process)["received"] >= 66, 20, "all messages")
-        until(lambda: not sum(one["unacknowledged"] for one in status(process)["mappings"]), 20, "all acknowledged")
+        until(lambda: status(process)["received"] >= 66, what="all messages")
+        until(lambda: not sum(one["unacknowledged"] for one in status(process)["mappings"]), what="all acknowledged")
         assert status(process)["dead_letters"] == 1
         assert process.terminate() == 0
     rows, letters, left_open = deduplicated(services.log)
@@ -141,14 +141,14 @@ def test_while_the_log_is_down_messages_wait_and_nothing_is_lost(
         ready(process)
         for number in range(5):
             devices.publish("sensors/a/v", str(number).encode())
-        until(lambda: status(process)["durable_rows"] == 5, 20, "the first rows")
+        until(lambda: status(process)["durable_rows"] == 5, what="the first rows")
         embedded_log.kill()
         for number in range(5, 200):
             devices.publish("sensors/a/v", str(number).encode())
-        until(lambda: status(process)["log"] == "disconnected", 20, "the log gone")
+        until(lambda: status(process)["log"] == "disconnected", what="the log gone")
         assert status(process)["durable_rows"] == 5
         embedded_log.start()
-        until(lambda: status(process)["durable_rows"] == 200, 40, f"all rows\n{process.tail()}")
+        until(lambda: status(process)["durable_rows"] == 200, what=f"all rows\n{process.tail()}")
     rows, letters, _ = deduplicated(embedded_log)
     assert rows == Counter({("a", "readings", "mapping.numbers", "v", float(number)): 1 for number in range(200)})
     assert letters == []
@@ -167,20 +167,20 @@ def test_killed_anywhere_nothing_is_lost_that_a_session_holds(
                 devices.publish(f"sensors/d{number % 3}/v", str(number).encode())
                 if number % 20 == 19:  # several appends
                     until(
-                        lambda n=number: not process.alive or status(process)["durable_rows"] > n, 30, "rows or the end"
+                        lambda n=number: not process.alive or status(process)["durable_rows"] > n,
+                        what="rows or the end",
                     )
-            until(lambda: not process.alive, 30, "the crash")
+            until(lambda: not process.alive, what="the crash")
         for number in range(100, 150):
             devices.publish(f"sensors/d{number % 3}/v", str(number).encode())
         process.environment.clear()
         with process:
             ready(process)
-            until(lambda: status(process)["mappings"][1]["last_message_at"], 20, "messages again")
+            until(lambda: status(process)["mappings"][1]["last_message_at"], what="messages again")
             devices.publish("sensors/last/v", b"1")
             until(
                 lambda: ("last", "readings", "mapping.numbers", "v", 1.0) in deduplicated(embedded_log)[0],
-                30,
-                "the last",
+                what="the last",
             )
     rows, _, _ = deduplicated(embedded_log)
     wanted = {(f"d{n % 3}", "readings", "mapping.numbers", "v", float(n)) for n in range(150)}
@@ -201,7 +201,7 @@ def test_a_shard_that_moves_is_followed(embedded_mqtt: EmbeddedMqtt, embedded_lo
                 devices.publish("sensors/a/v", str(number).encode())
 
         publish(0, 20)
-        until(lambda: status(process)["durable_rows"] == 20, 20, "the first rows")
+        until(lambda: status(process)["durable_rows"] == 20, what="the first rows")
         with closing(LogClient(servers)) as client, closing(LogProducer(servers)) as producer:
             (first,) = client.all_tables()
             sessions.follow(places([first]))
@@ -212,7 +212,7 @@ def test_a_shard_that_moves_is_followed(embedded_mqtt: EmbeddedMqtt, embedded_lo
             publish(20, 40)
             out = producer.append_now(LOG_BATCHES, old, None, encode_marker(Kind.OUT, shard=shard, table_number=2))
             publish(40, 60)
-            until(lambda: status(process)["moves"] == 1, 20, "the table seen")
+            until(lambda: status(process)["moves"] == 1, what="the table seen")
             dedup = PartitionDedup(old, first.partitions)
             for record in client.read(LOG_BATCHES, old, 0, out + 1):
                 dedup.apply(record.offset, record.append_time_ms, header_of(record.value)[0])
@@ -222,7 +222,7 @@ def test_a_shard_that_moves_is_followed(embedded_mqtt: EmbeddedMqtt, embedded_lo
             )
             producer.append_now(LOG_BATCHES, new, None, came_in)
         publish(60, 80)
-        until(lambda: status(process)["durable_rows"] == 80, 20, f"all rows\n{process.tail()}")
+        until(lambda: status(process)["durable_rows"] == 80, what=f"all rows\n{process.tail()}")
         assert status(process)["mappings"][1]["unacknowledged"] == 0
     rows, _, _ = deduplicated(embedded_log)
     assert rows == Counter({("a", "readings", "mapping.numbers", "v", float(number)): 1 for number in range(80)})
@@ -230,7 +230,7 @@ def test_a_shard_that_moves_is_followed(embedded_mqtt: EmbeddedMqtt, embedded_lo
 
 def taken_over(mosquitto: Mosquitto, client_id: str) -> None:
     """Break a client's connection: come under its name, keeping its session, and leave without a word."""
-    with socket.create_connection((mosquitto.host, mosquitto.port), timeout=5) as stranger:
+    with socket.create_connection((mosquitto.host, mosquitto.port), timeout=DEADLINE_S) as stranger:
         body = RawClient.text("MQTT") + bytes([4, 0, 0, 60]) + RawClient.text(client_id)
         stranger.sendall(bytes([0x10, len(body)]) + body)
         assert stranger.recv(4, socket.MSG_WAITALL) == b"\x20\x02\x01\x00"
@@ -246,11 +246,11 @@ def test_a_connection_that_breaks_doubles_nothing(
         embedded_log.kill()
         for number in range(50):
             devices.publish("sensors/a/v", str(number).encode())
-        until(lambda: status(process)["mappings"][1]["messages"] == 50, 20, "all messages")
+        until(lambda: status(process)["mappings"][1]["messages"] == 50, what="all messages")
         taken_over(mosquitto, "edgewater-mapping-numbers")
-        until(lambda: status(process)["mappings"][1]["redelivered"] == 50, 20, "all messages again")
+        until(lambda: status(process)["mappings"][1]["redelivered"] == 50, what="all messages again")
         embedded_log.start()
-        until(lambda: status(process)["durable_rows"] == 50, 40, "all rows")
+        until(lambda: status(process)["durable_rows"] == 50, what="all rows")
     rows, _, _ = deduplicated(embedded_log)
     assert rows == Counter({("a", "readings", "mapping.numbers", "v", float(number)): 1 for number in range(50)})
 
@@ -264,7 +264,7 @@ def test_a_retained_message_is_taken_once(mosquitto: Mosquitto, embedded_log: Em
             with process:
                 ready(process)
                 devices.publish("sensors/a/w", b"2")
-                until(lambda: status(process)["durable_rows"] >= 1, 20, "a row")
+                until(lambda: status(process)["durable_rows"] >= 1, what="a row")
     rows, _, _ = deduplicated(embedded_log)
     assert rows["a", "readings", "mapping.numbers", "v", 1.0] == 1
     assert rows["a", "readings", "mapping.numbers", "w", 2.0] == 2

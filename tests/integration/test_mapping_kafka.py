@@ -18,7 +18,7 @@ from tests.integration.test_mapping import PARTITIONS, deduplicated, ready, stat
 from tests.kit.certificates import Authority
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import EmbeddedLog, Services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -61,7 +61,7 @@ class Plant:
         for number in range(self.written, self.written + count):
             self._producer.send(TOPIC, key=f"pump-{number % 3}".encode(), value=b'{"flow":%d}' % number)
         self.written += count
-        self._producer.flush(30)
+        self._producer.flush(DEADLINE_S)
 
     @property
     def rows(self) -> Counter[tuple[Any, ...]]:
@@ -88,17 +88,17 @@ def test_records_become_rows_once_with_pauses_and_without(services: Services) ->
     process = mapping(services.directory, servers)
     with process:
         ready(process)
-        until(lambda: TOPIC in status(process)["waiting_for"], 20, "waiting for the topic")
+        until(lambda: TOPIC in status(process)["waiting_for"], what="waiting for the topic")
         with plant(servers) as devices:
             devices.write(50)
-            until(lambda: status(process)["durable_rows"] == 50, 30, f"the first rows\n{process.tail()}")
+            until(lambda: status(process)["durable_rows"] == 50, what=f"the first rows\n{process.tail()}")
             assert process.terminate() == 0
             assert process.tail().count("does not exist yet") == 1
             devices.write(50)
             process.start()
-            until(lambda: status(process).get("durable_rows") == 50, 30, f"the rows since\n{process.tail()}")
+            until(lambda: status(process).get("durable_rows") == 50, what=f"the rows since\n{process.tail()}")
             devices._producer.send(TOPIC, key=b"pump-1", value=b"{")
-            until(lambda: status(process)["dead_letters"] == 1, 20, "the dead letter")
+            until(lambda: status(process)["dead_letters"] == 1, what="the dead letter")
             assert process.terminate() == 0
     rows, letters, left_open = deduplicated(services.log)
     assert rows == devices.rows
@@ -114,13 +114,13 @@ def test_killed_anywhere_each_record_becomes_rows_once(embedded_log: EmbeddedLog
         devices.write(100)
         process = mapping(tmp_path, servers, crash=crash)
         with process:
-            until(lambda: not process.alive, 40, "the crash")
+            until(lambda: not process.alive, what="the crash")
         devices.write(50)
         process.environment.clear()
         with process:
-            until(lambda: set(deduplicated(embedded_log)[0]) == set(devices.rows), 40, f"all rows\n{process.tail()}")
+            until(lambda: set(deduplicated(embedded_log)[0]) == set(devices.rows), what=f"all rows\n{process.tail()}")
             devices.write(10)
-            until(lambda: set(deduplicated(embedded_log)[0]) == set(devices.rows), 40, "rows of a new chunk")
+            until(lambda: set(deduplicated(embedded_log)[0]) == set(devices.rows), what="rows of a new chunk")
     assert deduplicated(embedded_log)[0] == devices.rows
 
 
@@ -137,7 +137,7 @@ def test_a_kafka_of_its_own_speaks_tls(embedded_log: EmbeddedLog, tmp_path: Path
         keys = f'bootstrap_servers = "{theirs.bootstrap_servers}"\nidentity = "{own}"\n'
         with mapping(tmp_path, embedded_log.bootstrap_servers, keys=keys) as process:
             ready(process)
-            until(lambda: status(process)["durable_rows"] == 20, 40, f"all rows\n{process.tail()}")
+            until(lambda: status(process)["durable_rows"] == 20, what=f"all rows\n{process.tail()}")
         assert deduplicated(embedded_log)[0] == devices.rows
 
 
@@ -154,8 +154,8 @@ def test_a_topic_is_read_without_what_was_aborted(kafka, monkeypatch):
         producer.begin_transaction()
         for number in range(first, first + 20):
             producer.produce(TOPIC, b"%050d" % number, b"key", 0, timestamp=1_790_000_000_000 + number)
-        assert not producer.flush(30)
+        assert not producer.flush(DEADLINE_S)
         (producer.commit_transaction if kept else producer.abort_transaction)(30)
-    with closing(TopicReader(kafka.bootstrap_servers, TOPIC, "g", client_id="c", timeout_s=30)) as reader:
+    with closing(TopicReader(kafka.bootstrap_servers, TOPIC, "g", client_id="c", timeout_s=DEADLINE_S)) as reader:
         found = [(one.key, int(one.value), one.timestamp) for one in reader.between(0, 3, 83)]
     assert found == [(b"key", number, 1_790_000_000_000 + number) for number in [*range(3, 20), *range(40, 80)]]

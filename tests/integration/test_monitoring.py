@@ -16,7 +16,7 @@ from tests.kit.pages import blocks_of
 from tests.kit.processes import ROOT
 from tests.kit.required import requires
 from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 PAGE = (ROOT / "docs" / "monitoring.md").read_text("utf-8")
 ADDRESS = "127.0.0.1:8088"
@@ -41,14 +41,14 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         up.start()
         found = re.search(r"console http://(127\.0\.0\.1:\d+)$", up.said, re.MULTILINE)
         assert found is not None, up.said
-        until(lambda: up.rows() > 10, 60, "rows")
+        until(lambda: up.rows() > 10, what="rows")
         for block in blocks_of(PAGE):
             if block.title:
                 (folder / block.title).write_text(block.text.replace(ADDRESS, found[1]))
 
         def fetch(command: str) -> None:
             words = command.replace(ADDRESS, found[1]).split()
-            subprocess.run([*words, "--fail", "--silent", "--show-error"], cwd=folder, timeout=60, check=True)
+            subprocess.run([*words, "--fail", "--silent", "--show-error"], cwd=folder, timeout=DEADLINE_S, check=True)
 
         def has_rows() -> bool:
             fetch(f"curl -o metrics http://{ADDRESS}/metrics")
@@ -56,7 +56,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
         for command in re.findall(r"^    (curl .*)$", PAGE, re.MULTILINE):
             fetch(command)
-        until(has_rows, 30, "rows of both parts in the metrics")
+        until(has_rows, what="rows of both parts in the metrics")
         yield folder
     finally:
         up.product.kill()

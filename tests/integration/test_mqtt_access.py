@@ -25,7 +25,7 @@ from tests.kit.mqtt_client import MqttClient
 from tests.kit.ports import free_port, listens
 from tests.kit.required import requires
 from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -88,7 +88,7 @@ def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         requires("mosquitto")
     found = Site(request.param, tmp_path_factory.mktemp("site"))
     with found.broker:
-        until(lambda: listens(found.broker.host, found.plain_port), 10, "the last of its ports")
+        until(lambda: listens(found.broker.host, found.plain_port), what="the last of its ports")
         yield found
 
 
@@ -141,16 +141,16 @@ def test_brokers_do_what_the_rules_say(site: Site, seed: int) -> None:
             client.subscribe("#")
             sent += [client.publish(one, name.encode(), random_.choice([0, 1, 1, 2]), wait=False) for one in topics]
         for info in sent:
-            info.wait_for_publish(20)
+            info.wait_for_publish(DEADLINE_S)
         wanted = {(t, name.encode()) for name in NAMES for t in topics if not ACCESS.refuses(name, "publish to", t)}
         assert (batch_topic("boiler"), b"boiler") in wanted
-        until(lambda: wanted <= set(watcher.received), 20, "what is granted")
+        until(lambda: wanted <= set(watcher.received), what="what is granted")
         assert set(watcher.received) == wanted
         for topic in topics:
             writer.publish(topic, b"read this")
         for name, client in zip(NAMES, others, strict=True):
             readable = {(topic, b"read this") for topic in topics if not ACCESS.refuses(name, "read", topic)}
-            until(functools.partial(has_received, client, readable), 20, f"what {name} may read")
+            until(functools.partial(has_received, client, readable), what=f"what {name} may read")
             assert {message for message in client.received if message[1] == b"read this"} == readable, name
 
 
@@ -182,17 +182,17 @@ def test_no_device_crosses_into_another(site: Site) -> None:
         boiler.publish(ack_topic("boiler"), foreign)
         site.client("boiler", "breaks off", will=(batch_topic("pump"), foreign)).break_off()
         site.client("boiler", "breaks off too", will=(batch_topic("boiler"), b"will")).break_off()
-        until(lambda: (batch_topic("boiler"), b"will") in bridge.received, 10, "the will on its own topic")
+        until(lambda: (batch_topic("boiler"), b"will") in bridge.received, what="the will on its own topic")
         boiler.publish(report_topic("boiler"), own)
         bridge.publish(ack_topic("pump"), b"for pump")
         bridge.publish(ack_topic("boiler"), b"for boiler")
         bridge.publish(batch_topic("boiler"), foreign)
-        until(lambda: boiler.received and pump.received, 10, "both answers")
-        until(lambda: (report_topic("boiler"), own) in bridge.received, 10, "the device's own report")
+        until(lambda: boiler.received and pump.received, what="both answers")
+        until(lambda: (report_topic("boiler"), own) in bridge.received, what="the device's own report")
         with site.client("service:bridge", "late") as late:
             late.subscribe("edgewater/#")
             late.publish(ack_topic("pump"), b"end")
-            until(lambda: (ack_topic("pump"), b"end") in pump.received, 10, "the end")
+            until(lambda: (ack_topic("pump"), b"end") in pump.received, what="the end")
             assert late.received == [], "nothing foreign was retained"
         assert {payload for _, payload in bridge.received} == {own, b"will"}
         assert set(boiler.received) == {(ack_topic("boiler"), b"for boiler")}
@@ -209,7 +209,7 @@ def reported_and_apart(site: Site, broker: EmbeddedMqtt, boiler: MqttClient, pum
     def tried() -> dict[str, str]:
         return {entry["name"]: entry["last"] for entry in broker.status().get("refused_names", ())}
 
-    until(lambda: tried().get("boiler") == f"publish to {hello_topic('pump')}", 10, "the report")
+    until(lambda: tried().get("boiler") == f"publish to {hello_topic('pump')}", what="the report")
     with site.client("boiler", "client of pump") as same_id:
         assert same_id.subscribe(ack_topic("boiler"))
         assert not same_id.subscribe(ack_topic("pump"))
@@ -229,7 +229,7 @@ def test_only_certificates_of_the_authority_come_in(site: Site, tmp_path: Path) 
 def comes_in(site: Site, tls: ssl.SSLContext) -> bool:
     """Whether a CONNECT is answered."""
     connect = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x00\x00\x04test"
-    with socket.create_connection((site.broker.host, site.broker.port), timeout=10) as plain:
+    with socket.create_connection((site.broker.host, site.broker.port), timeout=DEADLINE_S) as plain:
         try:
             with tls.wrap_socket(plain, server_hostname="127.0.0.1") as secure:
                 secure.sendall(connect)
@@ -244,10 +244,10 @@ def test_a_certificate_taken_back_counts_while_the_broker_runs(site: Site) -> No
         site.authority.revoke(site.server, site.identities["thief"], site.identities["retired"])
         if site.kind == "mosquitto":
             os.kill(site.broker.pid, signal.SIGHUP)
-        until(lambda: not comes_in(site, client_context(site.identities["retired"])), 10, "the new list")
+        until(lambda: not comes_in(site, client_context(site.identities["retired"])), what="the new list")
         assert comes_in(site, client_context(site.identities["boiler"]))
         if site.kind == "embedded":
-            until(lambda: retired.disconnects > 0, 10, "the end of the connection")
+            until(lambda: retired.disconnects > 0, what="the end of the connection")
 
 
 def test_the_local_port_gives_no_devices_rights(site: Site) -> None:
@@ -259,15 +259,15 @@ def test_the_local_port_gives_no_devices_rights(site: Site) -> None:
         local.publish(batch_topic("boiler"), b"local")
         bridge.publish(ack_topic("boiler"), b"answer")
         local.publish("home/lamp/on", b"1")
-        until(lambda: ("home/lamp/on", b"1") in local.received, 10, "its own message")
+        until(lambda: ("home/lamp/on", b"1") in local.received, what="its own message")
         with site.client("boiler") as boiler:
             boiler.publish(batch_topic("boiler"), b"end")
-            until(lambda: (batch_topic("boiler"), b"end") in bridge.received, 10, "the end")
+            until(lambda: (batch_topic("boiler"), b"end") in bridge.received, what="the end")
         everything = site.kind == "embedded"
         assert ((batch_topic("boiler"), b"local") in bridge.received) == everything
         assert ((ack_topic("boiler"), b"answer") in local.received) == everything
     if site.kind == "mosquitto":
         named = b"\x10\x15\x00\x04MQTT\x04\x82\x00\x00\x00\x01c\x00\x06boiler"
-        with socket.create_connection(("127.0.0.1", site.local_port), timeout=10) as claims:
+        with socket.create_connection(("127.0.0.1", site.local_port), timeout=DEADLINE_S) as claims:
             claims.sendall(named)
             assert claims.recv(4) == b"\x20\x02\x00\x05", "not authorised"

@@ -15,7 +15,7 @@ from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient, RawClient
 from tests.kit.required import requires
 from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -51,7 +51,7 @@ def test_every_acknowledged_message_arrives_in_its_publishers_order(broker: Brok
                 body = struct.pack("!II", number, at) + bytes([at]) * sizes[at % len(sizes)]
                 infos.append(publisher.publish(f"edgewater/batch/{number}/device-{number}", body, wait=False))
         for info in infos:
-            info.wait_for_publish(20)
+            info.wait_for_publish(DEADLINE_S)
         received = subscriber.wait_received(600)
         for publisher in publishers:
             publisher.close()
@@ -137,7 +137,7 @@ def test_a_message_alone_takes_no_delayed_acknowledgement(broker: Broker) -> Non
         for number in range(30):
             start = time.perf_counter()
             echo.publish("edgewater/ack/echo", bytes(200), wait=False)
-            until(lambda wanted=number + 1: len(echo.received) >= wanted, 5, "the echo", poll_s=0.0002)
+            until(lambda wanted=number + 1: len(echo.received) >= wanted, what="the echo", poll_s=0.0002)
             times.append(time.perf_counter() - start)
     assert statistics.median(times) < 0.025, times
 
@@ -164,7 +164,7 @@ def test_a_packet_over_the_limit_costs_its_sender_the_connection(broker: Broker)
 )
 def test_garbage_costs_its_sender_the_connection(embedded_mqtt: EmbeddedMqtt, data: bytes) -> None:
     """Bytes that are no CONNECT are answered by closing, and the broker goes on."""
-    with socket.create_connection((embedded_mqtt.host, embedded_mqtt.port), timeout=10) as stranger:
+    with socket.create_connection((embedded_mqtt.host, embedded_mqtt.port), timeout=DEADLINE_S) as stranger:
         stranger.sendall(data)
         stranger.shutdown(socket.SHUT_WR)
         assert stranger.recv(100) == b""
@@ -211,7 +211,7 @@ def test_a_slow_subscriber_holds_its_publishers_back_and_loses_nothing(tmp_path:
                 total += len(slow.socket.recv(65536))
                 waiting.append(broker.status().get("bytes_waiting", 0))
             for info in infos:
-                info.wait_for_publish(10)
+                info.wait_for_publish(DEADLINE_S)
         assert total == 1000 * one
         assert max(waiting) <= 256 * 1024 + 8000
         slow.close()
@@ -224,13 +224,13 @@ def test_a_subscriber_that_takes_nothing_is_cut_off(tmp_path: Path) -> None:
         asleep = RawClient(broker.host, broker.port, "asleep")
         asleep.subscribe("t")
         awake.subscribe("t")
-        with client(broker, "publisher", timeout_s=30.0) as publisher:
+        with client(broker, "publisher") as publisher:
             infos = [publisher.publish("t", bytes(100_000), wait=False) for _ in range(200)]
             for info in infos:
-                info.wait_for_publish(30)
+                info.wait_for_publish(DEADLINE_S)
         awake.timeout_s = 30.0
         awake.wait_received(200)
-        until(lambda: broker.status().get("subscribers_cut_off") == 1, 5, "the counter")
+        until(lambda: broker.status().get("subscribers_cut_off") == 1, what="the counter")
         asleep.close()
 
 
@@ -282,7 +282,7 @@ def test_more_connections_than_allowed_are_closed(tmp_path: Path) -> None:
         with pytest.raises((AssertionError, ConnectionError)):
             RawClient(broker.host, broker.port, "c")
         first.close()
-        until(lambda: broker.status().get("connections") == 1, 5, "the connection to be gone")
+        until(lambda: broker.status().get("connections") == 1, what="the connection to be gone")
         RawClient(broker.host, broker.port, "c").close()
         second.close()
 
@@ -321,6 +321,6 @@ def test_many_clients_come_and_go(embedded_mqtt: EmbeddedMqtt) -> None:
         one = RawClient(embedded_mqtt.host, embedded_mqtt.port, f"client-{number % 7}")
         one.subscribe(f"edgewater/ack/client-{number}")
         one.close()
-    until(lambda: embedded_mqtt.status().get("connections") == 0, 10, "all connections to be gone")
+    until(lambda: embedded_mqtt.status().get("connections") == 0, what="all connections to be gone")
     assert embedded_mqtt.status()["bytes_waiting"] == 0
     assert "Traceback" not in embedded_mqtt.process.tail()

@@ -22,7 +22,7 @@ from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.required import requires
 from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 VERSIONS = ("3.1.1", "5")
 
@@ -40,7 +40,7 @@ class Agent:
 
     def event(self) -> Event:
         """The next event."""
-        return self.events.get(timeout=10)
+        return self.events.get(timeout=DEADLINE_S)
 
     def close(self) -> None:
         """End it."""
@@ -56,7 +56,7 @@ def run_until(connection: MqttConnection, done: Callable[[], bool], what: str) -
         connection.write()
         return done()
 
-    until(turn, 15, f"{what} ({connection.state})")
+    until(turn, what=f"{what} ({connection.state})")
 
 
 @contextmanager

@@ -35,7 +35,7 @@ from tests.kit.moto_server import KEY_ID, SECRET, Moto, environment
 from tests.kit.ports import free_port
 from tests.kit.processes import ROOT, python_module
 from tests.kit.store_writer import ROWS, STATE_BYTES, fill, whole
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 from tests.kit.worker_chain import Chain
 
 if TYPE_CHECKING:
@@ -88,7 +88,7 @@ def _writers(place: str, endpoint: str, logs: Path) -> list[Forked]:
 def _ended_well(writers: list[Forked], logs: Path) -> None:
     for partition, writer in enumerate(writers):
         text = (logs / f"writer-{partition}.log").read_text("utf-8", "replace")
-        assert writer.wait(60) == 0, text[-3000:]
+        assert writer.wait(DEADLINE_S) == 0, text[-3000:]
         assert SECRET not in text
 
 
@@ -262,9 +262,9 @@ def test_a_kill_within_an_upload(proxy: FaultProxy, store: Moto, place: str, req
     )
     proxy.faults = Faults(1, only="partNumber=3", slow=1.0, slow_s=30)
     writer = subprocess.Popen([sys.executable, "-c", code, place], cwd=ROOT)
-    until(lambda: proxy.counts["slow"], 30, "an upload under way")
+    until(lambda: proxy.counts["slow"], what="an upload under way")
     writer.kill()
-    assert writer.wait(10) == -9
+    assert writer.wait(DEADLINE_S) == -9
     assert b"half.parquet" not in store.listing(_bucket(request))
     assert b"half.parquet" in store.listing(_bucket(request), "uploads")
     fill(place, 0, 2)
@@ -322,7 +322,6 @@ def test_the_commands(place: str, capfd: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_a_worker_lands_in_a_store(place: str, tmp_path: Path, seed: int) -> None:
     """A worker with --lake s3://..., killed and started again, lands each row once."""
     chain = Chain(tmp_path, place)
@@ -331,7 +330,7 @@ def test_a_worker_lands_in_a_store(place: str, tmp_path: Path, seed: int) -> Non
         with chain.worker() as worker:
             worker.ready()
             chain.produce(rng, 10)
-            until(lambda: (worker.status() or {}).get("transactions", 0) > 0, 30, "a transaction")
+            until(lambda: (worker.status() or {}).get("transactions", 0) > 0, what="a transaction")
             worker.kill()
             chain.produce(rng, 10)
             worker.start()
@@ -345,7 +344,7 @@ def test_a_worker_lands_in_a_store(place: str, tmp_path: Path, seed: int) -> Non
 def _looked_at(writers: list[Forked], place: str) -> int:
     """Take snapshots until the writers have ended, each of whole transactions and none behind another; how many."""
     looks, most = 0, 0
-    here = until(lambda: _opened(place), 60, "a lake")
+    here = until(lambda: _opened(place), what="a lake")
     while any(writer.poll() is None for writer in writers):
         seen = whole(here.snapshot())
         assert seen >= most

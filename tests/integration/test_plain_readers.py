@@ -27,7 +27,7 @@ from tests.kit.plain_readers import READERS, counted, files_of
 from tests.kit.processes import edgewater
 from tests.kit.required import requires
 from tests.kit.spark import read_with_spark
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 from tests.kit.worker_chain import Chain
 from tests.kit.worker_world import NOW_US, epoch, readings_message
 
@@ -96,7 +96,7 @@ def _motors(device: str, seq: int, *, old: bool) -> bytes:
 def _landed(chain: Chain) -> None:
     """Readings, a stream of which one device sends newer rows, a gap, and what cannot land: by a worker."""
     with chain.worker() as worker:
-        worker.ready(60)
+        worker.ready()
         for seq in range(1, 13):
             # One transaction after the other, so that there are small files to merge.
             for device in DEVICES:
@@ -114,9 +114,9 @@ def _landed(chain: Chain) -> None:
                     "dev-1",
                 )
             wanted = sum(1 for each in range(1, seq + 1) if each % 3) * 3 * len(DEVICES)
-            until(lambda n=wanted: landed_rows(chain.lake) == n, 20, f"{wanted} rows")
-        until(lambda: chain.query("SELECT count(*) AS n FROM motors")[0]["n"] == 24, 20, "motors")
-        until(lambda: chain.query("SELECT count(*) AS n FROM skipped")[0]["n"] == 1, 20, "the gap")
+            until(lambda n=wanted: landed_rows(chain.lake) == n, what=f"{wanted} rows")
+        until(lambda: chain.query("SELECT count(*) AS n FROM motors")[0]["n"] == 24, what="motors")
+        until(lambda: chain.query("SELECT count(*) AS n FROM skipped")[0]["n"] == 1, what="the gap")
 
 
 @pytest.fixture(scope="module")
@@ -262,4 +262,4 @@ def test_spark_has_the_same_rows(made: Made, tmp_path: Path) -> None:
     assert answer["r"] == answer["c"] == 8 * 3 * len(DEVICES)
     assert sorted(path for path in made.folder.rglob("*") if path.is_file()) == logs
     doctor = edgewater("lake", "doctor", "--dir", made.folder)
-    assert subprocess.run(doctor, capture_output=True, check=False, timeout=60).returncode == 0
+    assert subprocess.run(doctor, capture_output=True, check=False, timeout=DEADLINE_S).returncode == 0

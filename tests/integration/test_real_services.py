@@ -18,7 +18,7 @@ from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.required import requires
 from tests.kit.services import Kafka
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -40,7 +40,9 @@ def produce(servers: str, topic: str, values: list[bytes]) -> None:
 
 def consume(servers: str, topic: str, count: int) -> list[bytes]:
     """The first `count` values of a topic."""
-    consumer = KafkaConsumer(bootstrap_servers=servers, consumer_timeout_ms=30_000, auto_offset_reset="earliest")
+    consumer = KafkaConsumer(
+        bootstrap_servers=servers, consumer_timeout_ms=DEADLINE_S * 1000, auto_offset_reset="earliest"
+    )
     consumer.assign([TopicPartition(topic, 0)])
     values = []
     for record in consumer:
@@ -65,7 +67,7 @@ def test_kafka_keeps_acknowledged_records_over_kill_9(kafka: Kafka) -> None:
     produce(kafka.bootstrap_servers, "kept", [b"1", b"2"])
     port, node = kafka.port, int(kafka.status()["pids"]["1"])
     kafka.kill()
-    until(lambda: not alive(node), 10, "the node to die with its starter")
+    until(lambda: not alive(node), what="the node to die with its starter")
     kafka.start()
     assert kafka.port == port
     produce(kafka.bootstrap_servers, "kept", [b"3"])
@@ -115,7 +117,7 @@ def test_three_nodes_survive_the_loss_of_one(tmp_path: Path) -> None:
         for pid in pids.values():
             assert ".jsa" in Path(f"/proc/{pid}/maps").read_text("utf-8"), "a node started without its class archive"
         os.kill(int(pids["1"]), signal.SIGKILL)
-        until(lambda: len((read_status(tmp_path / "run", "kafka") or {})["pids"]) == 2, 10, "two nodes left")
+        until(lambda: len((read_status(tmp_path / "run", "kafka") or {})["pids"]) == 2, what="two nodes left")
         rest = ",".join(servers.split(",")[1:])
         produce(rest, "replicated", [b"2"])
         assert consume(rest, "replicated", 2) == [b"1", b"2"]

@@ -20,7 +20,7 @@ from tests.kit.ports import free_port
 from tests.kit.postgres import Postgres
 from tests.kit.processes import ROOT
 from tests.kit.required import requires
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 ALARM = '[[alarms]]\nname = "silent"\nsilent = "10m"\nto = "me"\n'
 
@@ -60,14 +60,14 @@ def test_mqtt(mosquitto: Any, tmp_path: Path) -> None:
         assert sent(rules(tmp_path, f'mqtt = "plant/{{device}}/alarm"\n{server}'), "raised") == ["sent"]
         lamp = rules(tmp_path, f'mqtt = "plant/{{device}}/lamp"\n{server}\ntext = "ON"\nover = "OFF"')
         assert sent(lamp, "raised", "ended") == ["sent", "sent"]
-        until(lambda: len(client.received) == 3, 10, "the messages")
+        until(lambda: len(client.received) == 3, what="the messages")
     (topic, content), *lamps = client.received
     assert topic == "plant/hall-2/alarm"
     assert json.loads(content)["device"] == "hall/2"
     assert lamps == [("plant/hall-2/lamp", b"ON"), ("plant/hall-2/lamp", b"OFF")]
     with MqttClient(mosquitto.host, mosquitto.port, "late") as late:
         late.subscribe("plant/#")
-        until(lambda: late.received, 10, "the lamp's state")
+        until(lambda: late.received, what="the lamp's state")
         assert late.received == [("plant/hall-2/lamp", b"OFF")]
 
 
@@ -80,7 +80,7 @@ def test_kafka(embedded_log: Any, tmp_path: Path) -> None:
     found = rules(tmp_path, f'kafka = "plant.alarms"\nserver = "{servers}"')
     assert sent(found, "raised", "ended") == ["sent", "sent"]
     consumer = KafkaConsumer(
-        "plant.alarms", bootstrap_servers=servers, auto_offset_reset="earliest", consumer_timeout_ms=10_000
+        "plant.alarms", bootstrap_servers=servers, auto_offset_reset="earliest", consumer_timeout_ms=DEADLINE_S * 1000
     )
     came = [next(consumer), next(consumer)]
     consumer.close()

@@ -17,7 +17,7 @@ from tests.kit.identities import DAY_S, TestedAuthority
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.ports import free_port
 from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -52,7 +52,7 @@ class Place:
         name = Path(identity).name if identity else "pump"
         connection = Connector(AgentSettings(mqtt=url, identity=identity), name)(url, events.put)
         connection.start()
-        event = events.get(timeout=20)
+        event = events.get(timeout=DEADLINE_S)
         connection.close()
         assert isinstance(event, Connected | Disconnected)
         return event.reason if isinstance(event, Disconnected) else ""
@@ -60,7 +60,7 @@ class Place:
     def told(self, text: str) -> None:
         """Wait for the broker's alarm, which `edgewater status` shows."""
         alarms = lambda: [one["text"] for one in self.broker.status()["alarms"]]  # noqa: E731
-        until(lambda: any(text in one for one in alarms()), 10, f"an alarm with {text!r}")
+        until(lambda: any(text in one for one in alarms()), what=f"an alarm with {text!r}")
 
 
 @pytest.fixture(scope="module")
@@ -104,7 +104,7 @@ def test_users_and_passwords(place: Place) -> None:
     """Nobody, an unknown user, a wrong password: the device is told to look at both, the broker's owner how to make
     one."""
     add_sensor(place.passwords, "esp")
-    until(lambda: "wrong password" in _told_of(place, "esp"), 10, "the new user")
+    until(lambda: "wrong password" in _told_of(place, "esp"), what="the new user")
     url = f"127.0.0.1:{place.plain_port}"
     for login, why in (
         ("", "showed no certificate and no password"),
@@ -145,7 +145,7 @@ def test_a_small_device_has_its_own_topics(place: Place) -> None:
         assert plug.wait_received(1) == [("plug/own", b"1")]
         assert shelly.wait_received(1) == [("shelly-7/online", b"true")]
         text = "'plug' may not publish to 'tele/shelly-7/STATE', only plug/#"
-        until(lambda: text in str(place.broker.status()["last_drop"]), 10, "what `edgewater status` says")
+        until(lambda: text in str(place.broker.status()["last_drop"]), what="what `edgewater status` says")
         assert remove_sensor(place.passwords, "shelly-7")
-        until(lambda: shelly.disconnects, 10, "the end of its connection")
+        until(lambda: shelly.disconnects, what="the end of its connection")
         assert not plug.disconnects

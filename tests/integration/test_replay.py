@@ -26,7 +26,7 @@ from tests.kit.ports import free_port
 from tests.kit.processes import ROOT, Product, edgewater, python_module
 from tests.kit.replay_world import Reading, columns_of, readings_of
 from tests.kit.services import Services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -81,7 +81,7 @@ class Command(Product):
             environment={"EDGEWATER_AGENT__LEDGER": "true", "EDGEWATER_AGENT__STALL_S": "0.5"},
         )  # fmt: skip
 
-    def ends(self, status: int = 0, timeout_s: float = 60) -> None:
+    def ends(self, status: int = 0, timeout_s: float = DEADLINE_S) -> None:
         """Run to the end."""
         self.start()
         assert self.wait(timeout_s) == status, self.tail()
@@ -95,7 +95,7 @@ class Command(Product):
     def killed_when(self, condition: Any) -> bool:
         """Start, kill -9 as soon as the condition holds; whether it had not ended before."""
         self.start()
-        until(lambda: not self.alive or condition(), 60, "the moment to kill")
+        until(lambda: not self.alive or condition(), what="the moment to kill")
         killed = self.alive
         self.kill()
         return killed
@@ -202,7 +202,7 @@ def bridge_of(services: Services) -> Iterator[Product]:
         "--run-dir", run_dir, "--name", "bridge", "--partitions", "2",
     )  # fmt: skip
     with Product(run_dir, "bridge", command) as bridge:
-        until(lambda: (bridge.status() or {}).get("ready"), 60, "the bridge")
+        until(lambda: (bridge.status() or {}).get("ready"), what="the bridge")
         yield bridge
 
 
@@ -231,7 +231,7 @@ def test_the_log_has_each_row_once(tmp_path: Path, services: Services) -> None:
             command.crashes(point)
         services.mqtt.kill()
         services.mqtt.start()
-        command.ends(timeout_s=90)
+        command.ends(timeout_s=2 * DEADLINE_S)
     found = accepted_in_log(services)
     assert in_order(found) == sorted(expected, key=lambda reading: reading[0])
     assert letters(found) == len(BAD)
@@ -244,7 +244,7 @@ def test_ctrl_c_ends_at_once(tmp_path: Path, embedded_mqtt: Any, responder: Ackn
     expected = of_one(write_csv(file, range(400)))
     command = Command(tmp_path, embedded_mqtt.url, file, "--speed", "40")
     command.start()
-    until(lambda: responder.rows > 20, 20, "the first rows")
+    until(lambda: responder.rows > 20, what="the first rows")
     assert responder.rows < len(expected)
     command.signal(signal.SIGINT)
     assert command.wait(1.5) == 130
@@ -277,7 +277,7 @@ def test_one_replay_a_device(tmp_path: Path, embedded_mqtt: Any) -> None:
     write_csv(file, range(100))
     first = Command(tmp_path, embedded_mqtt.url, file)
     first.start()
-    until((first.state / DEVICE / "spool.sqlite").exists, 20, "its spool")
+    until((first.state / DEVICE / "spool.sqlite").exists, what="its spool")
     second = Command(tmp_path, embedded_mqtt.url, file)
     second.name, second.stderr_path = "second", tmp_path / "run" / "second.stderr"
     second.ends(1)
@@ -310,7 +310,7 @@ def test_a_missing_extra_is_named(tmp_path: Path) -> None:
     (tmp_path / "pyarrow" / "__init__.py").write_text("raise ModuleNotFoundError('no', name='pyarrow')\n")
     done = subprocess.run(
         edgewater("agent", "replay", tmp_path / "data.parquet", "--device", "x", "--time", "t", "--dir", tmp_path),
-        capture_output=True, text=True, check=False, timeout=30,
+        capture_output=True, text=True, check=False, timeout=DEADLINE_S,
         env={**os.environ, "PYTHONPATH": os.pathsep.join([str(tmp_path), str(ROOT)])},
     )  # fmt: skip
     assert done.returncode == 1

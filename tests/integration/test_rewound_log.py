@@ -32,7 +32,7 @@ def _chain(tmp_path: Path) -> Iterator[tuple[EmbeddedLog, ShardsChain]]:
     with embedded_services(tmp_path) as services, ShardsChain(services, tmp_path, devices=DEVICES) as chain:
         log = services.log
         assert isinstance(log, EmbeddedLog)
-        until(lambda: chain.landed() > 100, 30, "rows in the lake")
+        until(lambda: chain.landed() > 100, what="rows in the lake")
         yield log, chain
 
 
@@ -72,8 +72,8 @@ def _accepted(chain: ShardsChain) -> Seqs:
 def _alarmed(product: Product, pattern: str, after: int) -> None:
     """The process says so; its status keeps the latest alarms only, its standard error all."""
     until(
-        lambda: re.search(f"ALARM .*{pattern}", product.stderr_path.read_text()[after:]), 30,
-        f"{pattern!r} as an alarm of {product.name}",
+        lambda: re.search(f"ALARM .*{pattern}", product.stderr_path.read_text()[after:]),
+        what=f"{pattern!r} as an alarm of {product.name}",
     )  # fmt: skip
 
 
@@ -87,7 +87,7 @@ def _check(chain: ShardsChain, lost: Seqs) -> int:
             found: list[dict[str, Any]] = here.snapshot().query(query).arrow().to_pylist()
             return found
 
-    until(lambda: chain.landed() >= len(wanted), 30, f"{len(wanted)} rows in the lake", poll_s=0.3)
+    until(lambda: chain.landed() >= len(wanted), what=f"{len(wanted)} rows in the lake", poll_s=0.3)
     found = rows("SELECT device, epoch, seq, row FROM readings ORDER BY ALL")
     assert [tuple(row.values()) for row in found] == wanted
     skipped = rows("SELECT device, seq_first, seq_last, reason FROM skipped")
@@ -109,14 +109,14 @@ def test_log_rewound_and_grown_again(stopped: bool, tmp_path: Path) -> None:
         _copied(log, tmp_path / "copy")
         chain.resume()
         ends = chain.ends()
-        until(lambda: sum(chain.ends()) > sum(ends) + 100, 30, "records that the copy lacks")
+        until(lambda: sum(chain.ends()) > sum(ends) + 100, what="records that the copy lacks")
         had = chain.rest()
         lost: Seqs = set()
         if stopped:
             landed = _accepted(chain)
             assert chain.worker.terminate() == 0
             chain.resume()
-            until(lambda: len(_accepted(chain)) > len(landed) + 50, 30, "batches that do not land")
+            until(lambda: len(_accepted(chain)) > len(landed) + 50, what="batches that do not land")
             chain.drain()
             lost = _accepted(chain) - landed
             assert chain.bridge.terminate() == 0, "which writes checkpoints of all partitions"
@@ -133,7 +133,7 @@ def test_log_rewound_and_grown_again(stopped: bool, tmp_path: Path) -> None:
         _alarmed(chain.bridge, "has another record at .*it was rewound|was rewound: it has another record at", told[0])
         _alarmed(chain.bridge, "recorded as lost", told[0])
         _alarmed(chain.worker, "has another record at .* than the lake consumed there", told[1])
-        until(lambda: chain.landed() > had + 100, 30, "rows accepted after the log was set back")
+        until(lambda: chain.landed() > had + 100, what="rows accepted after the log was set back")
         chain.quiet()
         rows = _check(chain, lost)
     print(f"figure: {had} rows before, {len(lost)} batches lost, {rows} rows in all; partitions had reached {reached}")
@@ -159,7 +159,7 @@ def test_log_rewound_and_its_shard_tables_with_it(tmp_path: Path) -> None:
         assert chain.partitions() != moved
         chain.bridge.start()
         _alarmed(chain.bridge, "lacks tables 2 to 2: .* markers in the partitions tell", told)
-        until(lambda: chain.partitions() == moved, 10, "the table to be there again")
+        until(lambda: chain.partitions() == moved, what="the table to be there again")
         chain.resume()
         chain.shards("move", "20-60", "--to", "2", "--timeout-s", "20")
         chain.quiet()

@@ -81,8 +81,8 @@ class Plant:
         self._start("worker", edgewater("worker", "run", "--lake", self.lake, "--commit-interval-s", "0.1", *log))
 
     def _start(self, name: str, command: Any) -> Product:
-        product = self._stack.enter_context(Product(self._run_dir, name, command, end_timeout_s=60))
-        product.ready(60)
+        product = self._stack.enter_context(Product(self._run_dir, name, command))
+        product.ready()
         return product
 
     def agent(self, device: str, text: str) -> Product:
@@ -112,7 +112,7 @@ class Plant:
                 found = here.snapshot()
                 return table in found.tables and found.rows(table) >= count
 
-        until(there, 60, f"{count} rows of {table}", poll_s=0.1)
+        until(there, what=f"{count} rows of {table}", poll_s=0.1)
 
 
 @contextmanager
@@ -131,7 +131,7 @@ def test_old_and_new_versions_of_a_function_share_a_table(tmp_path: Path) -> Non
         with plant.agent("changes", FUNCTION.format(rows=5, row=OLD)):
             plant.until_rows("motors", 10)
             early = "SELECT n FROM motors WHERE device = 'changes'"
-            until(lambda: len(plant.query(early)) == 5, 60, "all rows of the old version", poll_s=0.1)
+            until(lambda: len(plant.query(early)) == 5, what="all rows of the old version", poll_s=0.1)
             assert {row["t"] for row in plant.query("SELECT typeof(load) AS t FROM motors")} == {"BIGINT"}
         plant.agent("changes", new)
         plant.until_rows("motors", OLD_ROWS + 5 + NEW_ROWS)

@@ -87,8 +87,8 @@ def test_a_refused_password_is_nowhere(tmp_path: Path, refusing: int) -> None:
                   "--bootstrap-servers", f"127.0.0.1:{free_port()}"),
     )  # fmt: skip
     with agent, mapping:
-        until(lambda: "as it should" in agent.tail() and "refuses" in agent.tail(), 60, "the agent's troubles")
-        until(lambda: "refuses the connection" in mapping.tail(), 60, "the mapping's troubles")
+        until(lambda: "as it should" in agent.tail() and "refuses" in agent.tail(), what="the agent's troubles")
+        until(lambda: "refuses the connection" in mapping.tail(), what="the mapping's troubles")
         children = [child for one in (agent, mapping) for child in psutil.Process(one.pid).children(recursive=True)]
         assert children
         lines = [" ".join(one.cmdline()) for one in [*children, *map(psutil.Process, (agent.pid, mapping.pid))]]

@@ -27,7 +27,7 @@ from tests.kit.mqtt_client import MqttClient
 from tests.kit.processes import Product
 from tests.kit.required import requires
 from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services, embedded_services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 AGENTS = 30
 
@@ -66,7 +66,7 @@ class Agents:
         """Wait for so many events of a kind; whose they are."""
         found = []
         while len(found) < count:
-            event = self.events.get(timeout=15)
+            event = self.events.get(timeout=DEADLINE_S)
             if isinstance(event, kind):
                 found.append(event.connection)
         return found
@@ -126,7 +126,7 @@ def test_a_bridge_goes_on_while_one_broker_is_stuck_and_another_dead(
     services = _over(brokers, embedded_log, tmp_path)
     with _bridge(services) as bridge, ExitStack() as stack:
         _ready(bridge)
-        until(lambda: all(one["state"] == "connected" for one in _status(bridge)["brokers"]), 10, "all brokers")
+        until(lambda: all(one["state"] == "connected" for one in _status(bridge)["brokers"]), what="all brokers")
         for device in devices:
             stack.enter_context(device)
             device.accept(100)
@@ -136,8 +136,8 @@ def test_a_bridge_goes_on_while_one_broker_is_stuck_and_another_dead(
             brokers.each[1].kill()
             for device in devices:
                 device.accept(300)
-            _drained(devices[2:], 10)
-            until(lambda: _status(bridge)["brokers"][1]["state"] != "connected", 10, "the status of the dead one")
+            _drained(devices[2:])
+            until(lambda: _status(bridge)["brokers"][1]["state"] != "connected", what="the status of the dead one")
             assert _status(bridge)["brokers"][2]["state"] == "connected"
             assert _status(bridge)["ready"]
         finally:
@@ -160,19 +160,19 @@ def test_a_mapping_has_a_session_at_each_broker(brokers: Brokers, embedded_log: 
 
     with process:
         ready(process)
-        until(lambda: {one["state"] for one in status(process)["brokers"]} == {"connected"}, 10, "all brokers")
+        until(lambda: {one["state"] for one in status(process)["brokers"]} == {"connected"}, what="all brokers")
         for number in range(3):
             publish(number, number)
-        until(lambda: status(process)["durable_rows"] == 3, 20, "a row from each")
+        until(lambda: status(process)["durable_rows"] == 3, what="a row from each")
         brokers.each[0].kill()
-        until(lambda: status(process)["brokers"][0]["state"] != "connected", 10, "the broker gone")
+        until(lambda: status(process)["brokers"][0]["state"] != "connected", what="the broker gone")
         publish(1, 10, 11)
-        until(lambda: status(process)["durable_rows"] == 5, 20, "rows of the others")
+        until(lambda: status(process)["durable_rows"] == 5, what="rows of the others")
         assert status(process)["ready"]
         brokers.each[0].start()
-        until(lambda: status(process)["brokers"][0]["state"] == "connected", 20, "the broker back")
+        until(lambda: status(process)["brokers"][0]["state"] == "connected", what="the broker back")
         publish(0, 20)
-        until(lambda: status(process)["durable_rows"] == 6, 20, "its rows again")
+        until(lambda: status(process)["durable_rows"] == 6, what="its rows again")
         assert process.terminate() == 0
     rows, _, _ = deduplicated(embedded_log)
     assert rows == Counter(
@@ -187,11 +187,11 @@ def _settled(bridge: Product, devices: list[ScriptedDevice]) -> None:
     acknowledged seq of one more batch comes behind any invitation.
     """
     _drained(devices)
-    until(lambda: _status(bridge)["durable_batches"] >= sum(device.accepted for device in devices), 10, "the status")
+    until(lambda: _status(bridge)["durable_batches"] >= sum(device.accepted for device in devices), what="the status")
     for device in devices:
         device.accept(1)
     _drained(devices)
-    until(lambda: all(device.welcome for device in devices), 10, "devices that may send")
+    until(lambda: all(device.welcome for device in devices), what="devices that may send")
 
 
 def _killed_with_everything(services: Services, version: str, body_bytes: int) -> dict[str, Any]:
@@ -208,13 +208,13 @@ def _killed_with_everything(services: Services, version: str, body_bytes: int) -
         try:
             for device in devices:
                 device.accept(400)
-            until(lambda: all(device._sent >= 200 for device in devices), 20, "windows that are full")
+            until(lambda: all(device._sent >= 200 for device in devices), what="windows that are full")
             services.mqtt.kill()
             services.mqtt.start()
         finally:
             os.kill(bridge.pid, signal.SIGCONT)
-        _drained(devices, 60)
-        found = until(lambda: (s := _status(bridge))["in_flight_records"] == 0 and s, 10)
+        _drained(devices)
+        found = until(lambda: (s := _status(bridge))["in_flight_records"] == 0 and s)
     _check(services, devices)
     return found
 
@@ -259,10 +259,10 @@ def test_what_a_full_queue_drops_is_sent_again(embedded_log: EmbeddedLog, tmp_pa
             try:
                 for device in devices:
                     device.accept(100)
-                until(lambda: all(device._sent >= 120 for device in devices), 20, "everything sent")
+                until(lambda: all(device._sent >= 120 for device in devices), what="everything sent")
             finally:
                 os.kill(bridge.pid, signal.SIGCONT)
             _drained(devices)
-            gaps = until(lambda: _status(bridge)["gaps"], 10, "gaps where messages were dropped")
+            gaps = until(lambda: _status(bridge)["gaps"], what="gaps where messages were dropped")
         print(f"figure: 363 batches of 20 kB through a queue of 10: {gaps} came after one that was dropped")
         _check(services, devices)

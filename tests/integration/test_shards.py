@@ -14,7 +14,7 @@ from edgewater import limits
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services, embedded_services
 from tests.kit.shards_chain import PARTITIONS, ROWS, ShardsChain
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 from tests.kit.worker_world import COUNTING_JOB
 
 CRASHES = {
@@ -30,20 +30,20 @@ def test_partitions_are_added_under_load_while_bridge_and_worker_are_killed(serv
     """The bridge dies between OUT and IN and around both, the worker at any moment; about 1/n of the shards move."""
     crashes = CRASHES[services.kind]
     with ShardsChain(services, tmp_path) as chain:
-        until(lambda: chain.landed() > 200, 60, "rows in the lake")
+        until(lambda: chain.landed() > 200, what="rows in the lake")
         before = chain.partitions()
         chain.bridge.kill()
         adding = chain.started("add-partitions", str(PARTITIONS + 1), "--timeout-s", "90")
         try:
-            until(lambda: len(chain.ends()) == PARTITIONS + 1, 30, "the new partition")
-            until(lambda: chain.partitions() != before, 30, "the new table")
+            until(lambda: len(chain.ends()) == PARTITIONS + 1, what="the new partition")
+            until(lambda: chain.partitions() != before, what="the new table")
             for point in crashes:
                 chain.run_until_killed(point)
                 if point == crashes[-2]:
                     chain.worker.kill()
             chain.bridge.start()
             chain.worker.start()
-            output, _ = adding.communicate(timeout=90)
+            output, _ = adding.communicate(timeout=2 * DEADLINE_S)
         finally:
             adding.kill()
         assert adding.returncode == 0, output
@@ -53,7 +53,7 @@ def test_partitions_are_added_under_load_while_bridge_and_worker_are_killed(serv
         share = moved / limits.SHARDS
         assert 0.5 / (PARTITIONS + 1) < share < 1.6 / (PARTITIONS + 1), moved
         reached = chain.ends()[PARTITIONS]
-        until(lambda: chain.ends()[PARTITIONS] > reached + 100, 90, "batches in the new partition")
+        until(lambda: chain.ends()[PARTITIONS] > reached + 100, 2 * DEADLINE_S, "batches in the new partition")
         chain.quiet()
         rows = chain.check()
     print(f"figure: {services.kind}: {moved} of {limits.SHARDS} shards moved ({share:.3f}), {rows} rows, {crashes}")
@@ -70,14 +70,14 @@ def test_a_paused_bridge_wakes_after_its_shards_moved_and_weights_even_the_fleet
         other = chain.beside(chain.bridge_named("bridge-2"))
         chain.beside(chain.worker_named("worker-2"))
         chain.beside(Product(chain.run_dir, "counting", edgewater("worker", "run", "--job", job, "--lake", chain.lake)))
-        until(lambda: (other.status() or {}).get("ready"), 30, "the other bridge")
+        until(lambda: (other.status() or {}).get("ready"), what="the other bridge")
         chain.bridge.signal(signal.SIGSTOP)
         chain.shards("move", "0-255", "--to", "1")
         assert Counter(chain.partitions()) == {1: limits.SHARDS}
         ends = chain.ends()
-        until(lambda: chain.ends()[1] > ends[1] + 60, 60, "a skewed load")
+        until(lambda: chain.ends()[1] > ends[1] + 60, what="a skewed load")
         chain.bridge.signal(signal.SIGCONT)
-        until(lambda: (chain.bridge.status() or {}).get("table") == 2, 30, "the woken bridge to follow")
+        until(lambda: (chain.bridge.status() or {}).get("table") == 2, what="the woken bridge to follow")
         chain.burst(100)
         chain.resume()
         output = chain.shards("balance", "--ratio-max", "1.1")
@@ -94,7 +94,7 @@ def test_a_paused_bridge_wakes_after_its_shards_moved_and_weights_even_the_fleet
         chain.quiet()
         rows = chain.check()
         with lake.open(chain.lake) as here:
-            until(lambda: "counts" in (now := here.snapshot()).tables and now.rows("counts") >= rows, 60, "each count")
+            until(lambda: "counts" in (now := here.snapshot()).tables and now.rows("counts") >= rows, what="each count")
             counted = here.query("SELECT device, list(rows ORDER BY rows) AS numbers FROM counts GROUP BY ALL").dicts()
         wanted = {device.name: [*range(1, device.accepted * ROWS + 1)] for device in chain.devices}
         assert {one["device"]: one["numbers"] for one in counted} == wanted

@@ -42,7 +42,7 @@ def test_a_batch_is_followed_from_the_function_to_the_lake(tmp_path: Path, execu
             def landed() -> list[str]:
                 return [one for one, spans in receiver.traces.copy().items() if len(spans) >= len(HOPS)]
 
-            until(lambda: len(landed()) > 10, 60, "ten traces")
+            until(lambda: len(landed()) > 10, what="ten traces")
             assert up.interrupt() == 0
         finally:
             up.product.kill()

@@ -20,7 +20,7 @@ from tests.kit.acknowledger import Acknowledger
 from tests.kit.processes import ROOT, Product, edgewater
 from tests.kit.services import Server, embedded_services
 from tests.kit.unset_clock import fates
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -64,7 +64,7 @@ class Device(Product):
             "--stall-s", "0.5", "--drain-timeout-s", "30",
         )  # fmt: skip
         environment = {"PYTHONPATH": f"{CLOCK}:{ROOT}", "CHAOS_CLOCK": str(self._clock)}
-        super().__init__(directory / "run", f"agent-{name}", command, environment=environment, end_timeout_s=40)
+        super().__init__(directory / "run", f"agent-{name}", command, environment=environment)
 
     def set_clock(self) -> None:
         """As NTP does."""
@@ -81,7 +81,7 @@ class Device(Product):
             )
             return status if reached else None
 
-        return until(there, 90, f"{wanted} of {self.name}")
+        return until(there, 2 * DEADLINE_S, f"{wanted} of {self.name}")
 
 
 @pytest.mark.long
@@ -95,7 +95,7 @@ def test_times_in_the_lake_are_right_or_marked(tmp_path: Path) -> None:
             ("bridge", edgewater("bridge", "run", "--mqtt", services.mqtt_url, *log)),
             ("worker", edgewater("worker", "run", "--lake", tmp_path / "lake", "--commit-interval-s", "0.1", *log)),
         ):
-            stack.enter_context(Product(tmp_path / "run", name, command, end_timeout_s=60))
+            stack.enter_context(Product(tmp_path / "run", name, command))
         waits = Device(tmp_path, "waits", services.mqtt_url, 600)
         hurries = Device(tmp_path, "hurries", services.mqtt_url, 0.1)
         stack.enter_context(waits)
@@ -121,7 +121,7 @@ def test_times_in_the_lake_are_right_or_marked(tmp_path: Path) -> None:
                 "SELECT count(DISTINCT (epoch, seq)) AS n FROM (FROM readings SELECT device, epoch, seq UNION ALL "
             )
             batches += "FROM clock_corrections SELECT device, epoch, seq)"
-            until(lambda: query(batches)[0]["n"] == sum(accepted.values()), 60, "all rows in the lake", poll_s=0.2)
+            until(lambda: query(batches)[0]["n"] == sum(accepted.values()), what="all rows in the lake", poll_s=0.2)
             found = query(
                 """
                 SELECT r.device, r.unset_clock IS NULL AS known, count(*) AS n,
@@ -153,7 +153,7 @@ def test_killed_at_any_point_of_a_correction(tmp_path: Path, embedded_mqtt: Serv
             if not device.directory.name.endswith(".sent"):
                 device.until_status(rows_accepted=5)
                 device.set_clock()
-            assert device.wait(60) == -signal.SIGKILL
+            assert device.wait() == -signal.SIGKILL
             del device.environment["EDGEWATER_CRASH_POINT"]
             device.set_clock()
             device.start()

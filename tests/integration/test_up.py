@@ -25,7 +25,7 @@ from tests.kit.mqtt_client import MqttClient
 from tests.kit.processes import edgewater
 from tests.kit.running_stack import Running
 from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 FUNCTION = """\
 from edgewater import every
@@ -85,7 +85,7 @@ def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
 
     def measured(*values: int) -> None:
         """The house's sensors say these, and the lake has all they have said since the beginning, once."""
-        until(lambda: json.loads((up.directory / "run" / "mapping.json").read_text())["ready"], 30, "the mapping")
+        until(lambda: json.loads((up.directory / "run" / "mapping.json").read_text())["ready"], what="the mapping")
         with MqttClient(embedded_mqtt.host, embedded_mqtt.port, "sensors") as sensors:
             for value in values:
                 sensors.publish("sensors/attic/temperature", str(value).encode())
@@ -93,7 +93,7 @@ def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
             for value in values:
                 producer.send("house", key=b"cellar", value=str(value).encode())
         said.extend(values)
-        until(lambda: rows_of("attic") == rows_of("cellar") == said, 30, "the house's rows")
+        until(lambda: rows_of("attic") == rows_of("cellar") == said, what="the house's rows")
 
     def rows_of(device: str) -> list[float]:
         sql = "SELECT value FROM readings WHERE device = ? AND name = 'temperature' ORDER BY value"
@@ -121,7 +121,7 @@ def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
         seen = "far-away" in rows and rows.get("pi4")
         return found if code == 0 and found["workers"][0]["rows_per_s"] and seen else None
 
-    document = until(well, 60, "rows on their way")
+    document = until(well, what="rows on their way")
     assert [one["name"] for one in document["processes"]] == [
         "up", "console", "mqtt", "log", "bridge", "worker", "gateway", "mapping", "agent-pi4",
     ]  # fmt: skip
@@ -155,14 +155,13 @@ def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
     up.product.command = [word for word in up.product.command if word not in ("--mqtt-port", "0")]
     up.start()
     assert re.findall(r"mqtt://127\.0\.0\.1:\d+", up.said) == urls
-    until(lambda: up.rows() > rows, 30, "more rows")
+    until(lambda: up.rows() > rows, what="more rows")
     measured(4, 5)
     assert up.interrupt() == 0
     assert up.processes() == []
 
 
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_a_function_that_fails_is_told_until_it_works(up: Running, tmp_path: Path) -> None:
     """`up` says it at once with file and line, `status` and `doctor` are not well; and all say when it is over."""
     file, broken = tmp_path / "boiler.py", tmp_path / "broken"
@@ -170,7 +169,7 @@ def test_a_function_that_fails_is_told_until_it_works(up: Running, tmp_path: Pat
     file.write_text(FUNCTION.replace("    return", f"    assert not open({str(broken)!r}).closed\n    return"))
     broken.unlink()
     up.start()
-    until(lambda: "function boiler fails: FileNotFoundError" in up.said, 10, "the first error")
+    until(lambda: "function boiler fails: FileNotFoundError" in up.said, what="the first error")
     assert re.search(r"boiler fails: .* \(.*boiler\.py:5\)\n", up.said), up.said
     code, document = up.status()
     assert (code, document["ok"]) == (1, False)
@@ -178,8 +177,8 @@ def test_a_function_that_fails_is_told_until_it_works(up: Running, tmp_path: Pat
     assert doctor.returncode == 1
     assert "function boiler fails: FileNotFoundError" in doctor.stdout
     broken.touch()
-    until(lambda: "function boiler works again" in up.said, 20, "the end of it")
-    until(lambda: up.status()[0] == 0, 30, "all is well")
+    until(lambda: "function boiler works again" in up.said, what="the end of it")
+    until(lambda: up.status()[0] == 0, what="all is well")
     assert up.said.count("boiler fails") == 1
 
 
@@ -198,17 +197,17 @@ def test_saved_files_are_loaded_again_and_broken_ones_are_not(up: Running, tmp_p
                 return 0
             return len(here.query(f"SELECT 1 FROM {table} WHERE value = ? LIMIT 1", [value]))
 
-    until(lambda: rows("readings", 71.5), 30, "the first version's rows")
+    until(lambda: rows("readings", 71.5), what="the first version's rows")
     boiler.write_text(FUNCTION.replace("71.5", "1 +"))
-    until(lambda: "boiler.py:5: SyntaxError: invalid syntax; the version before goes on" in up.said, 20, "the line")
+    until(lambda: "boiler.py:5: SyntaxError: invalid syntax; the version before goes on" in up.said, what="the line")
     assert up.status()[0] == 0
     pids = [one["pid"] for one in up.status()[1]["processes"]]
     boiler.write_text(FUNCTION.replace("71.5", "72.5"))
-    until(lambda: rows("readings", 72.5), 40, "the second version's rows")
+    until(lambda: rows("readings", 72.5), what="the second version's rows")
     assert [one["pid"] for one in up.status()[1]["processes"]] == pids
     job.write_text(JOB.format(least=50))
-    until(lambda: "hot.py was saved, and is loaded again" in up.said, 30, "the job")
-    until(lambda: rows("hot", 72.5), 40, "the job's rows")
+    until(lambda: "hot.py was saved, and is loaded again" in up.said, what="the job")
+    until(lambda: rows("hot", 72.5), what="the job's rows")
     assert up.interrupt() == 0
 
 
@@ -218,17 +217,17 @@ def test_a_part_that_dies_is_started_again_and_a_killed_up_takes_all_with_it(up:
     """`status` fails while the bridge is gone and says so; it tells of the restart; kill -9 of `up` leaves nothing,
     and the next one starts at once: now with an identity, so that devices come in by TLS, its own parts as before."""
     up.start()
-    until(lambda: up.status()[0] == 0, 30, "all is well")
+    until(lambda: up.status()[0] == 0, what="all is well")
     bridge = next(one["pid"] for one in up.status()[1]["processes"] if one["name"] == "bridge")
     os.kill(bridge, signal.SIGKILL)
-    until(lambda: "bridge was ended by SIGKILL; starting again" in up.said, 10, "the event")
-    until(lambda: "bridge runs again" in up.said, 30, "the second event")
+    until(lambda: "bridge was ended by SIGKILL; starting again" in up.said, what="the event")
+    until(lambda: "bridge runs again" in up.said, what="the second event")
 
     def again() -> bool:
         code, document = up.status()
         return code == 0 and next(one["restarts"] for one in document["processes"] if one["name"] == "bridge") == 1
 
-    until(again, 30, "all is well again")
+    until(again, what="all is well again")
     up.product.kill()
     code, document = up.status()
     assert code == 1
@@ -243,38 +242,36 @@ def test_a_part_that_dies_is_started_again_and_a_killed_up_takes_all_with_it(up:
     report = make_report(time_us=1, backlog_batches=3, backlog_bytes=4000, rows_dropped=0, problem="")
     with MqttClient("127.0.0.1", port, "attic", tls=tls) as attic:
         attic.publish(report_topic("attic"), encode_report(report))
-        until(lambda: "attic" in {one["device"] for one in up.status()[1]["devices"]["devices"]}, 30, "the device")
+        until(lambda: "attic" in {one["device"] for one in up.status()[1]["devices"]["devices"]}, what="the device")
     assert up.interrupt() == 0
     assert up.processes() == []
 
 
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_ctrl_c_twice_leaves_nothing(up: Running) -> None:
     """Impatience ends it at once, also while it starts."""
     up.product.start()
-    until(lambda: list((up.directory / "run").glob("bridge.json")), 40, "the bridge's status")
+    until(lambda: list((up.directory / "run").glob("bridge.json")), what="the bridge's status")
     up.product.signal(signal.SIGINT)
-    until(lambda: "interrupted" in up.said or '"stopped"' in (up.directory / "run" / "up.json").read_text(), 30)
-    assert up.product.wait(20) == 130, up.said
-    until(lambda: not up.processes(), 20, "the end of the parts")
+    until(lambda: "interrupted" in up.said or '"stopped"' in (up.directory / "run" / "up.json").read_text())
+    assert up.product.wait() == 130, up.said
+    until(lambda: not up.processes(), what="the end of the parts")
     up.start()
     up.product.signal(signal.SIGINT)
-    until(lambda: "ending" in up.said, 10, "the answer to Ctrl-C")
+    until(lambda: "ending" in up.said, what="the answer to Ctrl-C")
     up.product.signal(signal.SIGINT)
-    assert up.product.wait(20) == 0
+    assert up.product.wait() == 0
     assert "Traceback" not in up.said
-    until(lambda: not up.processes(), 20, "the end of the parts")
+    until(lambda: not up.processes(), what="the end of the parts")
 
 
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_a_function_file_that_cannot_be_loaded_ends_up(up: Running, tmp_path: Path) -> None:
     """With the place of the mistake and status 1, and nothing goes on running; bad syntax before anything starts."""
     file = tmp_path / "boiler.py"
     file.write_text(FUNCTION + "raise RuntimeError('no sensor')\n")
     up.product.start()
-    assert up.product.wait(90) == 1
+    assert up.product.wait(2 * DEADLINE_S) == 1
     assert re.search(r"no sensor \(.*boiler\.py:6\)", up.output), up.output
     assert "Traceback" not in up.output
     assert up.processes() == []

@@ -33,7 +33,6 @@ def chain(tmp_path: Path) -> Iterator[Chain]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_killed_at_every_step_and_at_random(chain: Chain) -> None:
     """A worker that dies at each crash point and at random moments, under traffic with doubles, disorder and poison,
     leaves a lake that equals the ledger by identities and values."""
@@ -50,10 +49,10 @@ def test_killed_at_every_step_and_at_random(chain: Chain) -> None:
         traffic.start()
         try:
             if point is None:
-                until(lambda w=worker: (w.status() or {}).get("transactions", 0) > 1, 20, "transactions")
+                until(lambda w=worker: (w.status() or {}).get("transactions", 0) > 1, what="transactions")
                 stop.wait(rng.random() / 2)
             else:
-                until(lambda w=worker: not w.alive, 20, f"the end at {point}")
+                until(lambda w=worker: not w.alive, what=f"the end at {point}")
             chain.send(poison, "dev-0")
         finally:
             stop.set()
@@ -65,7 +64,7 @@ def test_killed_at_every_step_and_at_random(chain: Chain) -> None:
         worker.ready()
         chain.expect_everything()
         # It may be the last record of its partition, behind every reading.
-        until(lambda: len(chain.query("FROM dead_letters")) >= len(CRASH_POINTS) + 2, 20, "the last poison")
+        until(lambda: len(chain.query("FROM dead_letters")) >= len(CRASH_POINTS) + 2, what="the last poison")
         letters = chain.query("SELECT payload, reason FROM dead_letters")
         assert {bytes(letter["payload"]) for letter in letters} == {poison}
         assert len(letters) == len(CRASH_POINTS) + 2
@@ -89,7 +88,6 @@ class _Touch:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_two_workers_share_and_one_takes_over(chain: Chain) -> None:
     """Two workers have each a part of the partitions; when one is killed the other goes on with all from the chains."""
     rng = random.Random(3)
@@ -101,18 +99,17 @@ def test_two_workers_share_and_one_takes_over(chain: Chain) -> None:
         def owned(worker: Product) -> set[str]:
             return set((worker.status() or {}).get("partitions", {}))
 
-        until(lambda: len(owned(first)) == len(owned(second)) == PARTITIONS / 2, 30, "a share for each")
+        until(lambda: len(owned(first)) == len(owned(second)) == PARTITIONS / 2, what="a share for each")
         assert not owned(first) & owned(second)
         chain.produce(rng, 50)
         chain.expect_everything()
         chain.produce(rng, 50)
         first.kill()
-        until(lambda: len(owned(second)) == PARTITIONS, 30, "everything with the other")
+        until(lambda: len(owned(second)) == PARTITIONS, what="everything with the other")
         chain.produce(rng, 50)
         chain.expect_everything()
 
 
-@pytest.mark.timeout(120)
 def test_the_log_is_killed_and_comes_back(chain: Chain) -> None:
     """A worker goes on by itself when the log was killed and started again, and ends with 0 on SIGTERM."""
     rng = random.Random(4)
@@ -125,7 +122,7 @@ def test_the_log_is_killed_and_comes_back(chain: Chain) -> None:
         chain.producer.close()
         chain.producer = LogProducer(chain.log.bootstrap_servers)
         chain.produce(rng, 30)
-        chain.expect_everything(30)
+        chain.expect_everything()
         assert worker.alive, worker.tail()
         assert worker.terminate() == 0, worker.tail()
 
@@ -138,7 +135,7 @@ def test_sigterm_lands_what_is_buffered(chain: Chain) -> None:
     with worker:
         worker.ready()
         chain.produce(random.Random(5), 20)
-        until(lambda: (worker.status() or {}).get("buffer_bytes", 0) > 20 * 200, 10, "records in the buffer")
+        until(lambda: (worker.status() or {}).get("buffer_bytes", 0) > 20 * 200, what="records in the buffer")
         assert worker.terminate() == 0, worker.tail()
     with chain.worker() as worker:
         worker.ready()

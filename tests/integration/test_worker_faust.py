@@ -22,6 +22,7 @@ from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.worker_settings import WorkerSettings
 from stream_jobs.worker.writing import LakeWriter
 from tests.kit.services import EmbeddedLog
+from tests.kit.wait import DEADLINE_S
 from tests.kit.worker_world import Link, MemoryLake, readings_message
 
 SESSION_TIMEOUT_S = 1.0
@@ -75,7 +76,7 @@ def test_membership_outlives_a_lake_that_cannot(log: EmbeddedLog, monkeypatch: p
     producer = LogProducer(log.bootstrap_servers)
     for device, seq, rows in batches:
         producer.append(LOG_BATCHES, 0, b"pi", readings_message(device, seq, rows=rows), lambda *_: None)
-    producer.close(5)
+    producer.close(DEADLINE_S)
 
     async def story() -> None:
         source = FaustSource(settings, "readings")
@@ -126,14 +127,14 @@ def test_a_damaged_lake_ends_the_worker(log: EmbeddedLog) -> None:
         service = WorkerService(settings, make_writer, source, lambda _: None)
         source.attach(service)
         with pytest.raises(StopError, match="restore it from a copy"):
-            await asyncio.wait_for(source.run(), 15)
+            await asyncio.wait_for(source.run(), DEADLINE_S)
         await service.stop()
         await source.close(3)
 
     asyncio.run(story())
 
 
-async def _until(condition: Callable[[], bool], what: str, timeout_s: float = 20.0) -> None:
+async def _until(condition: Callable[[], bool], what: str, timeout_s: float = DEADLINE_S) -> None:
     async with asyncio.timeout(timeout_s):
         while not condition():  # noqa: ASYNC110 - conditions of several parts, none of which tells anybody
             await asyncio.sleep(0.02)

@@ -24,7 +24,7 @@ def test_a_settled_group_owns_every_partition_and_an_unsettled_one_is_not_judged
             "--run-dir", tmp_path / "run",
         )  # fmt: skip
         with Product(tmp_path / "run", "worker", command) as worker:
-            assert set(worker.ready(60)["partitions"]) == {"0", "1", "2", "3"}
+            assert set(worker.ready()["partitions"]) == {"0", "1", "2", "3"}
             assert client.unowned_partitions("edgewater-readings", LOG_BATCHES) == set()
             assert client.unowned_partitions("edgewater-nobody", LOG_BATCHES) == set()
             described = client._admin.describe_groups(["edgewater-readings"])["edgewater-readings"]

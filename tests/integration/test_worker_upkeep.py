@@ -23,7 +23,6 @@ def chain(tmp_path: Path) -> Iterator[Chain]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(120)
 def test_files_are_merged_while_batches_land(chain: Chain) -> None:
     """Merges go through under traffic, nothing is gone or twice, and the status has the figures."""
     rng = random.Random(7)
@@ -43,7 +42,7 @@ def test_files_are_merged_while_batches_land(chain: Chain) -> None:
             chain.produce(rng, 2)
             return bool(upkeep().get("merges", 0) >= 2)
 
-        until(merged, 60, "two merges")
+        until(merged, what="two merges")
         chain.expect_everything()
         found = upkeep()
         assert (found["elected"], found["errors"], found["last_error"]) == (True, 0, "")

@@ -24,6 +24,8 @@ from edgewater.protocol import acknowledgements, reports, topics
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.wire import Kind, decode_header
 
+from .wait import DEADLINE_S
+
 __all__ = ["Acknowledger"]
 
 FLUSH_INTERVAL_S = 0.02
@@ -63,7 +65,7 @@ class Acknowledger:
         self._client.connect("127.0.0.1", self._port)
         self._client.loop_start()
         self._flusher.start()
-        assert self._subscribed.wait(10), "the broker takes no subscription"
+        assert self._subscribed.wait(DEADLINE_S), "the broker takes no subscription"
         return self
 
     def __exit__(

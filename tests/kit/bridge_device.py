@@ -22,6 +22,8 @@ from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic
 from edgewater.protocol.wire import encode_batch
 
+from .wait import DEADLINE_S
+
 WINDOW = 200
 STALL_S = 0.5
 STALL_MAX_S = 8.0
@@ -172,6 +174,6 @@ class ScriptedDevice:
 
     def __exit__(self, *_: object) -> None:
         self._ended = True
-        self._thread.join(5)
+        self._thread.join(DEADLINE_S)
         self._client.disconnect()
         self._client.loop_stop()

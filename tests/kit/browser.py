@@ -5,7 +5,7 @@
         browser.until("document.querySelector('#well').textContent !== ''")
         assert browser.errors == []
 
-**Delivery**: it reaches nothing but 127.0.0.1, and ends with the block. **Bounds**: TIMEOUT_S for each answer.
+**Delivery**: it reaches nothing but 127.0.0.1, and ends with the block. **Bounds**: DEADLINE_S for each answer.
 """
 
 from __future__ import annotations
@@ -21,10 +21,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from .wait import DEADLINE_S
+
 __all__ = ["HOW_TO_INSTALL", "Browser", "chromium"]
 
 HOW_TO_INSTALL = "Chromium is missing (apt-get install --no-install-recommends chromium)"
-TIMEOUT_S = 60.0
 _OPTIONS = (
     "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run", "--disable-sync",
     "--disable-background-networking", "--disable-component-update", "--disable-default-apps", "--disable-extensions",
@@ -69,7 +70,7 @@ class Browser:
     ) -> None:
         os.close(self._write)
         try:
-            self._process.wait(10)
+            self._process.wait(DEADLINE_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
@@ -82,7 +83,7 @@ class Browser:
         if self._session:
             message["sessionId"] = self._session
         os.write(self._write, json.dumps(message).encode() + b"\0")
-        deadline_s = time.monotonic() + TIMEOUT_S
+        deadline_s = time.monotonic() + DEADLINE_S
         while True:
             found = self._next(deadline_s)
             if found.get("id") == self._number:
@@ -128,7 +129,7 @@ class Browser:
 
     def until(self, script: str) -> None:
         """Wait until an expression on the page is true."""
-        deadline_s = time.monotonic() + TIMEOUT_S
+        deadline_s = time.monotonic() + DEADLINE_S
         while not self.value(script):
             assert time.monotonic() < deadline_s, (
                 f"not true: {script}; {self.errors}; {self.value('document.body.innerText')}"

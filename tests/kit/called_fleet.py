@@ -16,7 +16,7 @@ from edge_agent.calls.desk import Desk, Served
 from edgewater.protocol.calls import Call, json_reply
 
 from .processes import Product, edgewater
-from .wait import until
+from .wait import DEADLINE_S, until
 
 __all__ = ["Answer", "Caller", "Device", "fleet", "gateway", "port_of"]
 
@@ -30,7 +30,7 @@ def gateway(folder: Path, mqtt: str, rules: str, *options: str | Path) -> Produc
 
 def port_of(started: Product) -> int:
     """Of a gateway, once it has its broker."""
-    until(lambda: started.ready()["ready"], 20, "the gateway's broker")
+    until(lambda: started.ready()["ready"], what="the gateway's broker")
     return int(started.ready()["url"].rpartition(":")[2])
 
 
@@ -94,7 +94,7 @@ async def fleet(count: int, port: int, functions: list[str]) -> AsyncIterator[li
     """So many at the broker's `port`, all listening."""
     devices = [Device(f"d{number}", port, functions) for number in range(count)]
     try:
-        await asyncio.wait_for(asyncio.gather(*(device.listens.wait() for device in devices)), 20)
+        await asyncio.wait_for(asyncio.gather(*(device.listens.wait() for device in devices)), DEADLINE_S)
         yield devices
     finally:
         for device in devices:

@@ -30,6 +30,7 @@ from edgewater.errors import StopError
 
 from .chaos_checker import SnapshotWatch
 from .processes import ROOT, python_module
+from .wait import DEADLINE_S
 
 __all__ = ["ReaderReport", "SnapshotReader"]
 
@@ -92,7 +93,7 @@ class SnapshotReader:
         assert self._process is not None, "started"
         self._process.terminate()
         try:
-            status = self._process.wait(30)
+            status = self._process.wait(DEADLINE_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
             raise

@@ -20,6 +20,7 @@ from pathlib import Path
 from .browser import Browser
 from .processes import edgewater
 from .running_stack import Running
+from .wait import DEADLINE_S
 
 DEVICE = "cellar"
 STEP_S, LONG_S = 30, 86_400
@@ -60,7 +61,7 @@ def main(picture: Path) -> None:
             found = re.search(r"console (http://127\.0\.0\.1:\d+)", up.said)
             assert found is not None, up.said
             command = edgewater("import", folder / "day.csv", "--device", DEVICE, "--dir", folder / "data")
-            subprocess.run(command, check=True, timeout=120)
+            subprocess.run(command, check=True, timeout=2 * DEADLINE_S)
             with Browser(folder) as browser:
                 browser.ask("Emulation.setScrollbarsHidden", hidden=True)
                 browser.open(f"{found[1]}/device.html?id={DEVICE}&theme=light", width=WIDTH, height=HEIGHT)

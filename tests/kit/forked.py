@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Any
 
 from .pythons import become
-from .wait import PATIENCE
+from .wait import DEADLINE_S
 
 __all__ = ["Forked", "run", "run_bytes"]
 
@@ -114,7 +114,7 @@ def run_bytes(
     env: Mapping[str, str] | None = None,
     cwd: Path | None = None,
     input: bytes = b"",
-    timeout: float = 60.0,
+    timeout: float = DEADLINE_S,
 ) -> subprocess.CompletedProcess[bytes]:
     """As `subprocess.run` with `capture_output`, for a command line that begins with this interpreter."""
     words = [str(word) for word in command]
@@ -132,7 +132,7 @@ def run_bytes(
             own_group=True,
         )
         try:
-            status = process.wait(timeout * PATIENCE)
+            status = process.wait(timeout)
         finally:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
@@ -145,7 +145,7 @@ def run(
     *,
     env: Mapping[str, str] | None = None,
     cwd: Path | None = None,
-    timeout: float = 60.0,
+    timeout: float = DEADLINE_S,
     check: bool = False,
 ) -> subprocess.CompletedProcess[str]:
     """The same with text."""

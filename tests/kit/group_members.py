@@ -12,6 +12,8 @@ from contextlib import contextmanager
 
 from kafka import KafkaConsumer
 
+from .wait import DEADLINE_S
+
 
 @contextmanager
 def polled(consumer: KafkaConsumer) -> Iterator[KafkaConsumer]:
@@ -28,7 +30,7 @@ def polled(consumer: KafkaConsumer) -> Iterator[KafkaConsumer]:
         yield consumer
     finally:
         ended.set()
-        thread.join(20)
+        thread.join(DEADLINE_S)
         consumer.close()
 
 

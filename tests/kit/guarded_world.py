@@ -35,7 +35,7 @@ from cryptography.x509.oid import NameOID
 from .ports import listens
 from .processes import Product
 from .required import mosquitto_binary
-from .wait import until
+from .wait import DEADLINE_S, until
 
 _EDGEWATER = (sys.executable, "-m", "edgewater.cli.main")
 _OPEN = "listener 1883 0.0.0.0\nallow_anonymous true\n"
@@ -89,7 +89,7 @@ def _broker(run_dir: Path, text: str, port: int) -> Iterator[None]:
     file.write_text(f"{text}user {'root' if os.getuid() == 0 else ''}\n")
     with subprocess.Popen([mosquitto_binary() or "mosquitto", "-c", file], stderr=subprocess.DEVNULL) as process:
         try:
-            until(lambda: listens("127.0.0.1", port), 20, "the broker")
+            until(lambda: listens("127.0.0.1", port), what="the broker")
             (run_dir / "mqtt.json").write_text(json.dumps({"name": "mqtt", "pid": process.pid, "at": time.time()}))
             yield
         finally:
@@ -98,7 +98,9 @@ def _broker(run_dir: Path, text: str, port: int) -> Iterator[None]:
 
 def _report(directory: Path, *options: str | Path) -> dict[str, Any]:
     command = [*_EDGEWATER, "doctor", "--security", "--json", "--dir", str(directory), *map(str, options)]
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=2 * DEADLINE_S, check=False
+    )
     assert done.stdout, done.stderr
     return {"status": done.returncode, **json.loads(done.stdout)}
 
@@ -113,7 +115,7 @@ def main(folder: Path) -> None:
         identity = _identity(world / "identity", 5, 0o644)
         agent = [*_EDGEWATER, "agent", "run", "--device", "pump", "--mqtt", "mqtt://pump:secret@192.0.2.1",
                  "--dir", str(world / "agent" / "pump"), "--run-dir", str(world / "run")]  # fmt: skip
-        stack.enter_context(Product(world / "run", "agent-pump", agent)).ready(30)
+        stack.enter_context(Product(world / "run", "agent-pump", agent)).ready()
         reports["open"] = _report(world, "--identity", identity)
     with ExitStack() as stack:
         world = folder / "guarded"

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self
 
+from .wait import DEADLINE_S
+
 __all__ = ["Answer", "HttpCaller", "call"]
 
 
@@ -36,7 +38,7 @@ class Answer:
 class HttpCaller:
     """One connection."""
 
-    def __init__(self, port: int, timeout_s: float = 10.0) -> None:
+    def __init__(self, port: int, timeout_s: float = DEADLINE_S) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), timeout_s)
         self._buffer = b""
 

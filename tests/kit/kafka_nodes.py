@@ -69,7 +69,7 @@ class KafkaNodes:
             except kafka_errors.KafkaConnectionError:
                 return None
 
-        return until(answer, 30, "a node that answers")[0]
+        return until(answer, what="a node that answers")[0]
 
     def quorum_leader(self) -> int:
         """The node that leads the controllers."""

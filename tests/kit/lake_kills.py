@@ -30,10 +30,11 @@ from edgewater.errors import StopError
 
 from . import lake_keeper, lake_writer
 from .processes import ROOT
+from .wait import DEADLINE_S
 
 __all__ = ["KILLED_S", "Counts", "Forked", "Forks", "crash_points", "forks", "killed", "read_while"]
 
-KILLED_S = 100.0
+KILLED_S = 2 * DEADLINE_S
 _PAUSE_S = 0.02
 """Between two snapshots, for the others on a small machine."""
 

@@ -27,6 +27,8 @@ from edgewater.errors import RetryError
 from lake.stores.storage import DirectoryStorage
 from lake.tables import delta
 
+from .wait import DEADLINE_S
+
 __all__ = ["ACCOUNTS", "AMOUNT", "APPENDS", "accounts"]
 
 ACCOUNTS = 4
@@ -67,7 +69,7 @@ def _moves(directory: str, name: str, count: int, seed: int) -> None:
         done = here.query("SELECT count(*) AS done FROM moves WHERE name = ?", [name]).arrow()["done"][0].as_py()
         for n in range(done, count):
             source, target, amount = (generator.randrange(ACCOUNTS) for _ in range(3))
-            here.transact(lambda t: _moved(t, name, n, source, target, amount), timeout_s=120)  # noqa: B023 - called here
+            here.transact(lambda t: _moved(t, name, n, source, target, amount), timeout_s=2 * DEADLINE_S)  # noqa: B023 - called here
             print(n, flush=True)
 
 

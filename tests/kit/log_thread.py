@@ -24,6 +24,8 @@ from stream_jobs.log.handlers import Broker
 from stream_jobs.log.log_settings import LogSettings
 from stream_jobs.log.store import Store
 
+from .wait import DEADLINE_S
+
 __all__ = ["LogThread", "log_thread"]
 
 
@@ -45,13 +47,13 @@ def log_thread(directory: Path) -> Iterator[LogThread]:
         serving = thread.submit(asyncio.run, _serve(LogSettings(dir=directory), started))
         serving.add_done_callback(lambda _: started.cancel())
         try:
-            log = started.result(10)
+            log = started.result(DEADLINE_S)
             try:
                 yield log
             finally:
                 log.loop.call_soon_threadsafe(log.ended.set)
         finally:
-            serving.result(10)
+            serving.result(DEADLINE_S)
 
 
 async def _serve(settings: LogSettings, started: Future[LogThread]) -> None:

@@ -16,10 +16,9 @@ from pathlib import Path
 
 from .forked import run
 from .processes import ROOT
+from .wait import DEADLINE_S
 
 __all__ = ["Failed", "environment_for", "mistake"]
-
-_TIMEOUT_S = 60.0
 
 
 @dataclass(frozen=True)
@@ -74,11 +73,11 @@ def mistake(
 
 def _run(folder: Path, command: list[str], environment: Mapping[str, str] | None, before: str) -> Failed:
     if not before and "-c" not in command[:2]:
-        done = run(command, cwd=folder, env=environment_for(environment), timeout=_TIMEOUT_S)
+        done = run(command, cwd=folder, env=environment_for(environment))
         return Failed(command, done.returncode, done.stdout, done.stderr)
     whole = ["bash", "-c", f'{before}\nexec "$@"', "bash", *command] if before else command
     done = subprocess.run(
         whole, cwd=folder, env=environment_for(environment), capture_output=True, text=True, check=False,
-        timeout=_TIMEOUT_S, stdin=subprocess.DEVNULL,
+        timeout=DEADLINE_S, stdin=subprocess.DEVNULL,
     )  # fmt: skip
     return Failed(command, done.returncode, done.stdout, done.stderr)

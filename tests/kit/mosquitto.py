@@ -16,7 +16,7 @@ from deploy.broker.mosquitto_conf import MosquittoSettings, mosquitto_configurat
 
 from .ports import free_port, listens
 from .required import mosquitto_binary
-from .wait import until
+from .wait import DEADLINE_S, until
 
 __all__ = ["Mosquitto"]
 
@@ -66,7 +66,7 @@ class Mosquitto:
         path.write_text(mosquitto_configuration(settings) + self._lines, "utf-8")
         with (self.directory / "mosquitto.log").open("ab") as log:
             process = subprocess.Popen([binary, "-c", str(path)], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        until(lambda: process.poll() is not None or listens(self.host, port), 10, "mosquitto's port")
+        until(lambda: process.poll() is not None or listens(self.host, port), what="mosquitto's port")
         if process.poll() is not None:
             return False
         self._process, self.port = process, port
@@ -76,13 +76,13 @@ class Mosquitto:
         """kill -9, and wait for the end."""
         if self._process is not None and self._process.poll() is None:
             self._process.kill()
-            self._process.wait(10)
+            self._process.wait(DEADLINE_S)
 
     def stop(self) -> None:
         """SIGTERM, and wait for the end."""
         if self._process is not None and self._process.poll() is None:
             self._process.terminate()
-            self._process.wait(10)
+            self._process.wait(DEADLINE_S)
 
     def tail(self) -> str:
         """The end of its log."""

@@ -24,7 +24,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from .processes import ROOT, python_module
-from .wait import until
+from .wait import DEADLINE_S, until
 
 __all__ = ["KEY_ID", "SECRET", "Moto", "environment", "missing_moto"]
 
@@ -75,11 +75,11 @@ class Moto:
     def make_bucket(self, name: str) -> None:
         """An empty bucket."""
         request = urllib.request.Request(f"{self.endpoint}/{name}", method="PUT")  # noqa: S310 - our own server
-        urllib.request.urlopen(request, timeout=10).close()  # noqa: S310 - our own server
+        urllib.request.urlopen(request, timeout=DEADLINE_S).close()  # noqa: S310 - our own server
 
     def listing(self, bucket: str, of: str = "list-type=2") -> bytes:
         """The store's own list of a bucket's objects, or `of` "uploads", those begun and not finished, as XML."""
-        with urllib.request.urlopen(f"{self.endpoint}/{bucket}?{of}", timeout=10) as answer:  # noqa: S310 - our own
+        with urllib.request.urlopen(f"{self.endpoint}/{bucket}?{of}", timeout=DEADLINE_S) as answer:  # noqa: S310 - our own
             return bytes(answer.read())
 
     def __enter__(self) -> Self:
@@ -96,7 +96,7 @@ class Moto:
             assert process.poll() is None, f"moto ended with {process.returncode}:\n{self._log.read_text()[-2000:]}"
             return self._port_file.exists()
 
-        until(ready, 60, "moto's port")
+        until(ready, what="moto's port")
         self.port = int(self._port_file.read_text())
         return self
 
@@ -105,7 +105,7 @@ class Moto:
     ) -> None:
         assert self._process is not None, "started"
         self._process.kill()
-        self._process.wait(10)
+        self._process.wait(DEADLINE_S)
 
 
 def _one_put_at_a_time(app: Callable[..., Iterable[bytes]]) -> Callable[..., Iterable[bytes]]:

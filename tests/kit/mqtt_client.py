@@ -15,7 +15,7 @@ from typing import Any, Self
 import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
-from .wait import until
+from .wait import DEADLINE_S, until
 
 __all__ = ["MqttClient", "RawClient"]
 
@@ -24,8 +24,8 @@ class MqttClient:
     """A connected paho client (MQTT 3.1.1, clean session). What it receives is in `received`, oldest first."""
 
     def __init__(
-        self, host: str, port: int, client_id: str, *, will: tuple[str, bytes] | None = None, timeout_s: float = 10.0,
-        tls: ssl.SSLContext | None = None, login: tuple[str, str] | None = None,
+        self, host: str, port: int, client_id: str, *, will: tuple[str, bytes] | None = None,
+        timeout_s: float = DEADLINE_S, tls: ssl.SSLContext | None = None, login: tuple[str, str] | None = None,
     ) -> None:  # fmt: skip
         self.received: list[tuple[str, bytes]] = []
         self.retained: list[bool] = []
@@ -113,7 +113,9 @@ class MqttClient:
 class RawClient:
     """A socket that has sent CONNECT and read CONNACK; afterwards it does only what it is told."""
 
-    def __init__(self, host: str, port: int, client_id: str, *, keep_alive_s: int = 0, timeout_s: float = 10.0) -> None:
+    def __init__(
+        self, host: str, port: int, client_id: str, *, keep_alive_s: int = 0, timeout_s: float = DEADLINE_S
+    ) -> None:
         self.socket = socket.create_connection((host, port), timeout=timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.send(0x10, self.text("MQTT") + bytes([4, 2]) + struct.pack("!H", keep_alive_s) + self.text(client_id))

@@ -13,7 +13,7 @@ its last command until its output holds TEXT: what takes a moment on its way tak
 in the page are replaced by free ones, so that pages run beside each other and beside a real broker.
 
 **Delivery**: everything a page started is ended by its process group. **Bounds**: COMMAND_TIMEOUT_S a command,
-UNTIL_TIMEOUT_S for a repeated one, START_TIMEOUT_S for a server's start.
+DEADLINE_S for a repeated one and for a server's start.
 """
 
 from __future__ import annotations
@@ -33,13 +33,11 @@ from deploy.kafka.jars import cache_dir
 
 from .ports import free_port
 from .typed_commands import typed_commands
-from .wait import until
+from .wait import DEADLINE_S, until
 
 __all__ = ["Block", "blocks_of", "run_page"]
 
-COMMAND_TIMEOUT_S = 180.0
-UNTIL_TIMEOUT_S = 60.0
-START_TIMEOUT_S = 60.0
+COMMAND_TIMEOUT_S = 3 * DEADLINE_S
 _FENCE = re.compile(r"^(?P<indent> *)```(?P<info>.*)$")
 _UNTIL = re.compile(r"^<!-- until: (.*) -->$")
 _EXITS = re.compile(r"\s+# exits (\d+)$")
@@ -163,8 +161,7 @@ class _Page:
             return
         until(
             lambda: block.until in self._command(block, command, status),
-            UNTIL_TIMEOUT_S,
-            f"{block.until!r} in the output of {self._name}:{block.line}: {command}",
+            what=f"{block.until!r} in the output of {self._name}:{block.line}: {command}",
         )
 
     def _command(self, block: Block, command: str, status: int) -> str:
@@ -205,7 +202,7 @@ class _Page:
             )
             return _STARTED in text or "edgewater up" not in command
 
-        until(started, START_TIMEOUT_S, f"the start of {self._name}:{block.line}: {command}")
+        until(started, what=f"the start of {self._name}:{block.line}: {command}")
 
     def _logs(self) -> str:
         logs = sorted(self._directory.glob(".background-*.log"))
@@ -217,7 +214,7 @@ class _Page:
             if process.poll() is None:
                 process.send_signal(signal.SIGINT)
             try:
-                process.wait(20)
+                process.wait(DEADLINE_S)
             except subprocess.TimeoutExpired:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)

@@ -26,7 +26,7 @@ from typing import Self
 
 from . import syscall_filter
 from .syscall_filter import allowed_calls
-from .wait import until
+from .wait import DEADLINE_S, until
 
 __all__ = ["PlayedSystemd"]
 
@@ -108,7 +108,7 @@ class PlayedSystemd:
                 stderr=log,
             )
 
-    def told(self, text: str, timeout_s: float = 90.0) -> None:
+    def told(self, text: str, timeout_s: float = 2 * DEADLINE_S) -> None:
         """Wait until the service has said `text`."""
 
         def heard() -> bool:
@@ -126,7 +126,7 @@ class PlayedSystemd:
             except BlockingIOError:
                 return
 
-    def ended(self, timeout_s: float = 90.0) -> int:
+    def ended(self, timeout_s: float = 2 * DEADLINE_S) -> int:
         """Wait for its end; the exit status."""
         assert self.process is not None, "started"
         return self.process.wait(timeout_s)

@@ -1,6 +1,6 @@
 """A real PostgreSQL in a temporary folder, on a Unix socket there and on no port.
 
-**Delivery**: ended by its process id with the `with` block. **Bounds**: START_S to start; nothing is kept.
+**Delivery**: ended by its process id with the `with` block. **Bounds**: DEADLINE_S to start; nothing is kept.
 """
 
 from __future__ import annotations
@@ -13,11 +13,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from .wait import until
+from .wait import DEADLINE_S, until
 
 __all__ = ["Postgres", "missing_postgres"]
 
-START_S = 60
 _USER = "postgres"
 
 
@@ -58,7 +57,7 @@ class Postgres:
                 command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, user=user, cwd=self._directory
             )
         ready: list[str | Path] = [programs / "pg_isready", "-q", "-h", self._directory]
-        until(lambda: subprocess.run(ready, check=False).returncode == 0, START_S, "PostgreSQL")
+        until(lambda: subprocess.run(ready, check=False).returncode == 0, what="PostgreSQL")
         return self
 
     def __exit__(
@@ -67,8 +66,8 @@ class Postgres:
         if self._process is not None:
             self._process.terminate()
             try:
-                self._process.wait(10)
+                self._process.wait(DEADLINE_S)
             except subprocess.TimeoutExpired:
                 self._process.kill()
-                self._process.wait(10)
+                self._process.wait(DEADLINE_S)
         shutil.rmtree(self._directory)

@@ -27,7 +27,7 @@ from edgewater.status import read_status
 
 from .forked import Forked
 from .pythons import runs_python
-from .wait import PATIENCE, until
+from .wait import DEADLINE_S, until
 
 __all__ = ["ROOT", "Product", "edgewater", "python_module"]
 
@@ -59,7 +59,7 @@ class Product:
         command: Sequence[str | Path],
         *,
         environment: Mapping[str, str] | None = None,
-        end_timeout_s: float = 15.0,
+        end_timeout_s: float = DEADLINE_S,
     ) -> None:
         self.run_dir = run_dir
         self.name = name
@@ -103,7 +103,7 @@ class Product:
         found = read_status(self.run_dir, self.name)
         return found if found is not None and found["pid"] == self.pid else None
 
-    def ready(self, timeout_s: float = 20.0) -> dict[str, Any]:
+    def ready(self, timeout_s: float = DEADLINE_S) -> dict[str, Any]:
         """Wait for the first status of this process and return it; fails at once when the process ends instead."""
 
         def first_status() -> dict[str, Any] | None:
@@ -131,7 +131,7 @@ class Product:
         """kill -9, and wait for the end."""
         if self._process is not None:
             self.signal(signal.SIGKILL)
-            self._process.wait(10)
+            self._process.wait(DEADLINE_S)
 
     def terminate(self) -> int:
         """SIGTERM, wait for a clean end, and return the exit status. Fails (after kill -9) when it takes too long."""
@@ -139,11 +139,11 @@ class Product:
         self.signal(signal.SIGTERM)
         return self.wait(self.end_timeout_s)
 
-    def wait(self, timeout_s: float) -> int:
+    def wait(self, timeout_s: float = DEADLINE_S) -> int:
         """Wait for the process to end by itself and return its exit status."""
         assert self._process is not None, f"{self.name} was not started"
         try:
-            return self._process.wait(timeout_s * PATIENCE)
+            return self._process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             self.kill()
             raise AssertionError(f"{self.name} did not end within {timeout_s} s:\n{self.tail()}") from None

@@ -31,7 +31,7 @@ class Running:
         """Start, and wait until everything is ready."""
         self._said = len(self.output)
         self.product.start()
-        until(lambda: "Ctrl-C ends" in self.said or not self.product.alive, 60, "the last line of the start")
+        until(lambda: "Ctrl-C ends" in self.said or not self.product.alive, what="the last line of the start")
         assert self.product.alive, self.said
         return self
 
@@ -55,7 +55,7 @@ class Running:
     def interrupt(self) -> int:
         """Ctrl-C; the exit status."""
         self.product.signal(signal.SIGINT)
-        return self.product.wait(30)
+        return self.product.wait()
 
     def rows(self) -> int:
         """Rows of `readings` that readers see."""

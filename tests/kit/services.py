@@ -21,6 +21,7 @@ from .mosquitto import Mosquitto
 from .ports import free_port
 from .processes import Product, edgewater, python_module
 from .required import requires
+from .wait import DEADLINE_S
 
 __all__ = ["EmbeddedLog", "EmbeddedMqtt", "Kafka", "Server", "Services", "embedded_services", "real_services"]
 
@@ -49,7 +50,7 @@ class Server(Protocol):
 class ProductServer:
     """A server that is a process of the product and tells its port through a status file."""
 
-    def __init__(self, name: str, run_dir: Path, ready_timeout_s: float = 60.0) -> None:
+    def __init__(self, name: str, run_dir: Path, ready_timeout_s: float = DEADLINE_S) -> None:
         self.host = "127.0.0.1"
         self.port = 0
         self.run_dir = run_dir
@@ -137,7 +138,7 @@ class Kafka(ProductServer):
     """`edgewater kafka run`: real Apache Kafka. `kill` kills the nodes too, as they die with what started them."""
 
     def __init__(self, directory: Path, run_dir: Path, *options: str) -> None:
-        super().__init__("kafka", run_dir, ready_timeout_s=180.0)
+        super().__init__("kafka", run_dir, ready_timeout_s=3 * DEADLINE_S)
         self.directory = directory
         self._options = options
         self.process.end_timeout_s = 30.0

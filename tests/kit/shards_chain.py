@@ -21,7 +21,7 @@ from tests.kit.bridge_device import ScriptedDevice
 from tests.kit.forked import run
 from tests.kit.lake_rows import landed_rows
 from tests.kit.processes import ROOT, Product, edgewater
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 from tests.kit.worker_world import readings_message, value_of
 
 __all__ = ["PARTITIONS", "ROWS", "ReadingsDevice", "ShardsChain"]
@@ -94,7 +94,7 @@ class ShardsChain:
                 if device.accepted - device.trimmed < 40 and not self._paused.is_set():
                     device.accept(1)
 
-    def shards(self, *arguments: str, timeout_s: float = 60) -> str:
+    def shards(self, *arguments: str, timeout_s: float = DEADLINE_S) -> str:
         """What `edgewater shards ...` prints; it must end with 0."""
         command = edgewater("shards", *arguments, "--bootstrap-servers", self.services.bootstrap_servers)
         done = run(command, timeout=timeout_s)
@@ -106,7 +106,7 @@ class ShardsChain:
         command = edgewater("shards", *arguments, "--bootstrap-servers", self.services.bootstrap_servers)
         return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=ROOT)
 
-    def run_until_killed(self, point: str, timeout_s: float = 30) -> None:
+    def run_until_killed(self, point: str, timeout_s: float = DEADLINE_S) -> None:
         """Exchange the bridge for one that kills itself at `point`, and wait for that."""
         self.bridge.environment = {"EDGEWATER_CRASH_POINT": point}
         self.bridge.start()
@@ -144,7 +144,7 @@ class ShardsChain:
     def drain(self) -> None:
         """Devices accept nothing until `resume`, and are told that all they accepted is durable."""
         self._paused.set()
-        until(lambda: all(device.drained for device in self.devices), 60, "devices to drain")
+        until(lambda: all(device.drained for device in self.devices), what="devices to drain")
 
     def burst(self, batches: int) -> None:
         """After `drain`, as many batches of each device, all durable; else devices accept as fast as theirs become it,
@@ -158,7 +158,7 @@ class ShardsChain:
         """As `drain`, and all that they accepted has landed; how many rows."""
         self.drain()
         rows = sum(device.accepted for device in self.devices) * ROWS
-        until(lambda: self.landed() >= rows, 60, f"{rows} rows in the lake", poll_s=0.2)
+        until(lambda: self.landed() >= rows, what=f"{rows} rows in the lake", poll_s=0.2)
         return rows
 
     def resume(self) -> None:
@@ -168,10 +168,10 @@ class ShardsChain:
     def quiet(self, others_of: ScriptedDevice | None = None) -> None:
         """No more batches; every device (but `others_of`) is told that all it has is durable."""
         self._quiet.set()
-        self._accepting.join(5)
+        self._accepting.join(DEADLINE_S)
         until(
-            lambda: all(device.drained for device in self.devices if device is not others_of), 60,
-            f"devices to drain: {[(d.name, d.trimmed, d.accepted) for d in self.devices if not d.drained]}",
+            lambda: all(device.drained for device in self.devices if device is not others_of),
+            what=f"devices to drain: {[(d.name, d.trimmed, d.accepted) for d in self.devices if not d.drained]}",
         )  # fmt: skip
 
     def go_on(self) -> None:
@@ -186,7 +186,7 @@ class ShardsChain:
             (device.name, device.epoch, seq, row, value_of(device.name, seq, row))
             for device in self.devices for seq in range(1, device.accepted + 1) for row in range(ROWS)
         )  # fmt: skip
-        until(lambda: self.landed() >= len(wanted), 60, f"{len(wanted)} rows in the lake", poll_s=0.3)
+        until(lambda: self.landed() >= len(wanted), what=f"{len(wanted)} rows in the lake", poll_s=0.3)
         found = self._query("SELECT device, epoch, seq, row, value, received_at FROM readings ORDER BY ALL")
         assert [(r["device"], r["epoch"], r["seq"], r["row"], r["value"]) for r in found] == wanted
         for before, after in pairwise(found):
@@ -197,8 +197,8 @@ class ShardsChain:
     def __enter__(self) -> Self:
         self.bridge.start()
         self.worker.start()
-        until(lambda: (self.bridge.status() or {}).get("ready"), 60, "the bridge to be ready")
-        self.worker.ready(60)
+        until(lambda: (self.bridge.status() or {}).get("ready"), what="the bridge to be ready")
+        self.worker.ready()
         for device in self.devices:
             device.__enter__()
         self._accepting.start()

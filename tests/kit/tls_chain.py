@@ -12,7 +12,7 @@ from .bridge_device import ScriptedDevice
 from .certificates import Authority
 from .lake_rows import landed_rows
 from .processes import Product, python_module
-from .wait import until
+from .wait import DEADLINE_S, until
 from .worker_world import readings_message
 
 __all__ = ["identities", "landed"]
@@ -60,8 +60,8 @@ def landed(
     ):
         device.accept(batches)
         try:
-            until(lambda: device.drained, 90, "the device's watermark")
-            until(lambda: rows() >= batches * ROWS, 90, "its rows in the lake")
+            until(lambda: device.drained, 2 * DEADLINE_S, "the device's watermark")
+            until(lambda: rows() >= batches * ROWS, 2 * DEADLINE_S, "its rows in the lake")
         except AssertionError as error:
             raise AssertionError(f"{error}\nbridge: {first.tail()}\nworker: {second.tail()}") from None
     return rows()

@@ -13,7 +13,7 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from .wait import until
+from .wait import DEADLINE_S, until
 
 __all__ = ["Machine", "missing_machines", "two_machines"]
 
@@ -35,7 +35,7 @@ class Machine:
 
     def does(self, *command: str) -> None:
         """Run it there; it must succeed."""
-        subprocess.run([*self.inside, *command], check=True, capture_output=True, timeout=20)
+        subprocess.run([*self.inside, *command], check=True, capture_output=True, timeout=DEADLINE_S)
 
 
 @contextlib.contextmanager
@@ -62,14 +62,14 @@ def two_machines() -> Iterator[tuple[Machine, Machine]]:
             one.does("ip", "address", "add", f"{one.address}/24", "dev", "cable")
             one.does("ip", "link", "set", "lo", "up")
             one.does("ip", "link", "set", "cable", "up")
-        until(lambda: _reaches(device, server), 10, "the cable")
+        until(lambda: _reaches(device, server), what="the cable")
         yield server, device
 
 
 def _reaches(one: Machine, other: Machine) -> bool:
     """A closed port answers, too."""
     script = f"import socket; print(socket.socket().connect_ex(('{other.address}', 9)))"
-    done = subprocess.run([*one.inside, "python3", "-c", script], capture_output=True, timeout=20, check=False)
+    done = subprocess.run([*one.inside, "python3", "-c", script], capture_output=True, timeout=DEADLINE_S, check=False)
     return done.stdout == b"111\n"
 
 

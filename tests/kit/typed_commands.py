@@ -23,7 +23,7 @@ from pathlib import Path
 
 from .forked import Forked
 from .pythons import become
-from .wait import until
+from .wait import DEADLINE_S, until
 
 __all__ = ["typed_commands"]
 
@@ -60,11 +60,11 @@ def _served(folder: Path) -> Iterator[None]:
     command = [sys.executable, "-m", "tests.kit.typed_commands", address]
     server = Forked(command, environment=os.environ, directory=folder, output=folder / "log")
     try:
-        until(lambda: Path(address).exists(), 60, "what forks commands")
+        until(lambda: Path(address).exists(), what="what forks commands")
         yield
     finally:
         server.send_signal(signal.SIGKILL)
-        server.wait(10)
+        server.wait(DEADLINE_S)
 
 
 def _serve(address: str) -> None:

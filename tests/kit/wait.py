@@ -21,16 +21,15 @@ DEADLINE_S = 60 * PATIENCE
 _PAUSE_MAX_S = 0.5
 
 
-def until(condition: Callable[[], T | None], timeout_s: float | None = None, what: str = "", poll_s: float = 0.01) -> T:
+def until(condition: Callable[[], T | None], timeout_s: float = DEADLINE_S, what: str = "", poll_s: float = 0.01) -> T:
     """Call `condition` until it returns something true, and return that.
 
     Between calls it pauses `poll_s` seconds, growing to at most 0.1, and longer than the call took, so that who waits
     leaves the processor to what is awaited. `what` completes "waited N s for ...".
 
-    Raises AssertionError with the last value after `DEADLINE_S`, or after `timeout_s` times `PATIENCE`. The condition
-    is always tried at least once.
+    Raises AssertionError with the last value after `timeout_s`; the condition is always tried at least once. For a wait
+    that is long by nature, give a multiple of `DEADLINE_S`, never a number of seconds.
     """
-    timeout_s = DEADLINE_S if timeout_s is None else timeout_s * PATIENCE
     deadline = time.monotonic() + timeout_s
     while True:
         began = time.monotonic()

@@ -20,7 +20,7 @@ from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
 from tests.kit.lake_rows import landed_rows
 from tests.kit.processes import Product, python_module
 from tests.kit.services import EmbeddedLog
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 from tests.kit.worker_world import expected_rows, readings_message
 
 __all__ = ["PARTITIONS", "Chain"]
@@ -81,7 +81,7 @@ class Chain:
             rows: list[dict[str, Any]] = here.snapshot().query(sql).arrow().to_pylist()
             return rows
 
-    def expect_everything(self, timeout_s: float = 20.0) -> None:
+    def expect_everything(self, timeout_s: float = DEADLINE_S) -> None:
         """Wait until the lake has as many rows as the ledger; then identities and values are equal."""
         wanted = expected_rows(self.ledger)
         until(

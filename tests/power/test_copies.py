@@ -18,7 +18,7 @@ from edgewater.status import read_status
 from tests.faults.chain import Chain, running_chain
 from tests.kit.processes import Product
 from tests.kit.services import embedded_services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 DEVICE = "dev-0"
 
@@ -36,7 +36,7 @@ def _told(agent: Product, words: str) -> None:
         return str((agent.status() or {}).get("last_error", ""))
 
     try:
-        until(lambda: words in problem(), 60, f"{words!r} in the agent's status")
+        until(lambda: words in problem(), what=f"{words!r} in the agent's status")
     except AssertionError as error:
         raise AssertionError(f"{error}; it says {problem()!r}") from None
 
@@ -45,7 +45,7 @@ def _reported(chain: Chain, words: str) -> None:
     def devices() -> str:
         return str(read_status(chain.run_dir, "bridge-devices"))
 
-    until(lambda: words in devices(), 60, f"{words!r} in the bridge's status")
+    until(lambda: words in devices(), what=f"{words!r} in the bridge's status")
 
 
 def _landed_once(chain: Chain, *spools: Path) -> int:
@@ -59,7 +59,7 @@ def _landed_once(chain: Chain, *spools: Path) -> int:
         table = snapshot.scan("readings", columns=["device", "epoch", "seq", "row"])
         return [tuple(row.values()) for row in table.to_pylist()]
 
-    until(lambda: len(found()) >= len(wanted), 60, f"{len(wanted)} rows in the lake", poll_s=0.5)
+    until(lambda: len(found()) >= len(wanted), what=f"{len(wanted)} rows in the lake", poll_s=0.5)
     rows = found()
     assert len(rows) == len(set(rows)), "rows landed twice"
     assert set(rows) == wanted
@@ -72,7 +72,7 @@ def test_a_cloned_device(tmp_path: Path) -> None:
     """The image of a running device is started beside it under its name."""
     with embedded_services(tmp_path) as services, running_chain(services, tmp_path, [DEVICE]) as chain:
         original = chain.agents[DEVICE]
-        until(lambda: _rows(original) > 200, 30, "rows")
+        until(lambda: _rows(original) > 200, what="rows")
         original.signal(signal.SIGSTOP)
         clone_dir = tmp_path / "clone"
         shutil.copytree(_spool(chain), clone_dir)
@@ -80,7 +80,11 @@ def test_a_cloned_device(tmp_path: Path) -> None:
         place = {str(_spool(chain)): str(clone_dir), str(chain.run_dir): str(tmp_path / "clone-run")}
         command = [place.get(part, part) for part in original.command]
         clone = Product(
-            tmp_path / "clone-run", original.name, command, environment=original.environment, end_timeout_s=100.0
+            tmp_path / "clone-run",
+            original.name,
+            command,
+            environment=original.environment,
+            end_timeout_s=2 * DEADLINE_S,
         )
         with clone:
             _told(original, "another agent is connected under this device's name")
@@ -97,19 +101,19 @@ def test_a_restored_spool(tmp_path: Path) -> None:
     """A device goes on, then gets an old image of its disk back."""
     with embedded_services(tmp_path) as services, running_chain(services, tmp_path, [DEVICE]) as chain:
         agent, bridge = chain.agents[DEVICE], chain.products["bridge"]
-        until(lambda: _rows(agent) > 200, 30, "rows")
+        until(lambda: _rows(agent) > 200, what="rows")
         bridge.kill()
         before = _rows(agent)
-        until(lambda: _rows(agent) > before + 200, 30, "rows that wait")
+        until(lambda: _rows(agent) > before + 200, what="rows that wait")
         agent.signal(signal.SIGSTOP)
         image = tmp_path / "image"
         shutil.copytree(_spool(chain), image)
         agent.signal(signal.SIGCONT)
         before = _rows(agent)
-        until(lambda: _rows(agent) > before + 200, 30, "rows that the image has not")
+        until(lambda: _rows(agent) > before + 200, what="rows that the image has not")
         before = _rows(agent)
         bridge.start()
-        until(lambda: _rows(agent, "rows_durable") > before, 60, "what waited is durable")
+        until(lambda: _rows(agent, "rows_durable") > before, what="what waited is durable")
         agent.kill()
         lost = tmp_path / "lost"
         _spool(chain).rename(lost)
@@ -133,7 +137,7 @@ def _landed_at_least(chain: Chain, spool: Path) -> int:
         table = lake.open(chain.lake).snapshot().scan("readings", columns=["device", "epoch", "seq", "row"])
         return [tuple(row.values()) for row in table.to_pylist()]
 
-    until(lambda: wanted <= set(found()), 60, f"{len(wanted)} rows in the lake", poll_s=0.5)
+    until(lambda: wanted <= set(found()), what=f"{len(wanted)} rows in the lake", poll_s=0.5)
     rows = found()
     assert len(rows) == len(set(rows)), "rows landed twice"
     return len(wanted)

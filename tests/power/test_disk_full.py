@@ -39,7 +39,7 @@ def _says_full(status: Callable[[], dict[str, Any] | None], who: str) -> str:
     def text() -> str:
         return str(status() or "")
 
-    until(lambda: any(words in text() for words in FULL), 60, f"{who} to say that its disk is full: {text()[-500:]}")
+    until(lambda: any(words in text() for words in FULL), what=f"{who} to say that its disk is full: {text()[-500:]}")
     return next(words for words in FULL if words in text())
 
 
@@ -67,7 +67,7 @@ def _story(chain: Chain, log_disk: Path, lake_disk: Path, spool_disk: Path) -> N
 
     def more(name: str, by: int = 1000) -> None:
         before = count(name)
-        until(lambda: count(name) > before + by, 60, f"{by} more {name}")
+        until(lambda: count(name) > before + by, what=f"{by} more {name}")
 
     more("rows_durable")
     said = {}
@@ -82,7 +82,7 @@ def _story(chain: Chain, log_disk: Path, lake_disk: Path, spool_disk: Path) -> N
     with filled(spool_disk):
         said["agent"] = _says_full(agent.status, "the agent")
     more("rows_durable")
-    until(lambda: not (agent.status() or {}).get("last_error"), 30, "the agent's status to be clear again")
+    until(lambda: not (agent.status() or {}).get("last_error"), what="the agent's status to be clear again")
     chain.drain()
     comparison = chain.landed()
     assert comparison.equal, comparison

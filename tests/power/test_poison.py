@@ -111,18 +111,18 @@ def test_poison_lands_right_or_is_a_dead_letter(tmp_path: Path) -> None:
         target = tmp_path / "lake"
         worker = python_module("stream_jobs.worker", "--lake", target, *address, "--commit-interval-s", "0.1")
         with Product(run_dir, "bridge", bridge), Product(run_dir, "worker", worker) as landing:
-            landing.ready(60)
+            landing.ready()
             with Poisoner(services.mqtt_url) as device:
                 headless = [b"", b"\x00" * 50, device.cases[0][0][:30], "\u00fc".encode("latin-1") * 9]
                 for payload in headless:
                     device._client.publish(batch_topic(DEVICE), payload, qos=1)
                 device.accept(len(device.cases))
-                until(lambda: device.drained, 30, "the watermark of the last batch")
+                until(lambda: device.drained, what="the watermark of the last batch")
                 cases = device.cases
             bad = [(seq, case) for seq, case in enumerate(cases, 1) if case[1]]
             wanted = len(bad) + len(headless)
             last = f"SELECT count(*) AS n FROM readings WHERE seq = {len(cases)}"
-            until(lambda: _query(target, last)[0]["n"] == 1, 30, "the batch behind all of them")
+            until(lambda: _query(target, last)[0]["n"] == 1, what="the batch behind all of them")
             letters = _query(target, 'SELECT * FROM dead_letters ORDER BY seq, "offset"')
     by_seq = {row["seq"]: row for row in letters if row["seq"] is not None}
     assert len(letters) == wanted, [row["reason"][:80] for row in letters]

@@ -24,6 +24,7 @@ from edge_agent.uplink.mqtt import (
 )
 from edgewater.errors import DecodeError
 from edgewater.protocol.acknowledgements import decode_acknowledgement
+from tests.kit.wait import DEADLINE_S
 
 CONNACK = b"\x20\x02\x00\x00"
 CONNACK_TAKES_3 = b"\x20\x06\x00\x00\x03\x21\x00\x03"
@@ -86,7 +87,7 @@ class FewLines:
             with contextlib.suppress(OSError):
                 self._client.shutdown(socket.SHUT_RDWR)
         self._server.close()
-        self._thread.join(5)
+        self._thread.join(DEADLINE_S)
 
 
 class Bench:
@@ -104,7 +105,7 @@ class Bench:
 
     def event(self) -> Event:
         """The next event."""
-        return self.events.get(timeout=10)
+        return self.events.get(timeout=DEADLINE_S)
 
 
 @pytest.fixture
@@ -139,7 +140,7 @@ def test_messages_for_functions_do_not_wait_for_events(bench: Bench) -> None:
     """What comes on a function's topic goes to `take` at once, and is no event."""
     assert isinstance(bench.event(), Connected)
     bench.broker.publish("open/a", b"1")
-    assert bench.taken.get(timeout=10) == ("open/a", b"1", False, ())
+    assert bench.taken.get(timeout=DEADLINE_S) == ("open/a", b"1", False, ())
     assert bench.events.empty()
 
 
@@ -148,7 +149,7 @@ def test_a_message_of_any_size_takes_little_memory(bench: Bench) -> None:
     the connection goes on."""
     assert isinstance(bench.event(), Connected)
     bench.broker.publish("open/a", bytes(32 << 20))
-    topic, taken, _, _ = bench.taken.get(timeout=20)
+    topic, taken, _, _ = bench.taken.get(timeout=DEADLINE_S)
     assert topic == "open/a"
     assert MESSAGE_BYTES_MAX < len(taken) <= PACKET_BYTES_MAX + (128 << 10)
     bench.broker.publish("edgewater/ack/d", bytes(100_000))
@@ -157,7 +158,7 @@ def test_a_message_of_any_size_takes_little_memory(bench: Bench) -> None:
     with pytest.raises(DecodeError, match="at most 8192"):
         decode_acknowledgement(event.payload)
     bench.broker.publish("open/a", b"1")
-    assert bench.taken.get(timeout=10) == ("open/a", b"1", False, ())
+    assert bench.taken.get(timeout=DEADLINE_S) == ("open/a", b"1", False, ())
 
 
 @pytest.mark.parametrize("bench", [["edgewater/ack/d"]], indirect=True)
@@ -173,18 +174,18 @@ def connected_by_mqtt_5() -> Iterator[tuple[Connection, socket.socket]]:
     """A connection, and the broker's end of it."""
     events: queue.Queue[Event] = queue.Queue()
     with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(10)
+        server.settimeout(DEADLINE_S)
         url = f"mqtt://127.0.0.1:{server.getsockname()[1]}"
         connection = Connection(url, client_id="c", topic="t", deliver=events.put, queued_bytes_max=10_000, version="5")
         connection.start()
         client, _ = server.accept()
         with client:
-            client.settimeout(10)
+            client.settimeout(DEADLINE_S)
             client.recv(1000)
             client.sendall(CONNACK_TAKES_3)
             message_id = client.recv(1000)[2:4]
             client.sendall(b"\x90\x04" + message_id + b"\x00\x01")
-            assert isinstance(events.get(timeout=10), Connected)
+            assert isinstance(events.get(timeout=DEADLINE_S), Connected)
             yield connection, client
         connection.close()
 
@@ -200,7 +201,7 @@ def test_no_more_in_flight_than_the_broker_takes() -> None:
         client.settimeout(0.2)
         with pytest.raises(TimeoutError):
             client.recv(1000)
-        client.settimeout(10)
+        client.settimeout(DEADLINE_S)
         client.sendall(b"\x40\x02" + sent[5:7])
         assert client.recv(1000)[-1:] == b"3"
 

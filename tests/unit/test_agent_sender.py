@@ -41,7 +41,7 @@ from edgewater.settings import load
 from tests.kit.identities import TestedAuthority
 from tests.kit.played_connection import PlayedConnection
 from tests.kit.spooled import batch, open_spool
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 DAY_S = 86_400.0
 
@@ -313,8 +313,8 @@ class TestSender:
         network = threading.Thread(target=bench.sender.deliver, args=(answer,))
         network.start()
         taken: list[object] = []
-        until(lambda: taken.extend(bench.sender._take()) or answer in taken, 10, "the acknowledgement")
-        network.join(10)
+        until(lambda: taken.extend(bench.sender._take()) or answer in taken, what="the acknowledgement")
+        network.join(DEADLINE_S)
         assert len(taken) == INBOX_MAX + 1
 
     def test_idle(self, bench: Bench) -> None:
@@ -337,7 +337,7 @@ class TestSender:
         bench.sender.start()
         bench.spool._run("DROP TABLE messages")
         bench.sender.submit(Submitted(0, batch()))
-        bench.sender._thread.join(10)
+        bench.sender._thread.join(DEADLINE_S)
         assert isinstance(bench.sender.failure, StopError)
 
 

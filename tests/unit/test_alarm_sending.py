@@ -26,7 +26,7 @@ from lake.register import change
 from stream_jobs.jobs.queries import keep_queries
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.ports import free_port
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 from tests.unit.test_alarms import Stack, readings
 
 HOT = '[[alarms]]\nname = "hot"\nreading = "temperature"\nabove = 80\nto = ["them", "me"]\n'
@@ -49,7 +49,7 @@ def mail():
             mails.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
             return "250 OK"
 
-    server = Controller(Keeper(), hostname="127.0.0.1", port=free_port(), ready_timeout=60)
+    server = Controller(Keeper(), hostname="127.0.0.1", port=free_port(), ready_timeout=DEADLINE_S)
     server.start()
     yield f'[mail]\nserver = "127.0.0.1:{server.port}"\nfrom = "a@b.example"\n[to.them]\nmail = "me@b.example"\n', mails
     server.stop()
@@ -159,9 +159,9 @@ def test_a_server_that_hangs_holds_up_nobody(tmp_path) -> None:
         stack = Stack(tmp_path, f'{HOT}[to.them]\nhttp = "http://127.0.0.1:{deaf.getsockname()[1]}"\n')
         stack.lake.write({"readings": readings(90)})
         AlarmProcess.look(stack.process)
-        until(stack.texts, 5, "the other receiver")
+        until(stack.texts, what="the other receiver")
         assert stack.process._sender._queues["them"].trying.is_alive()
-    stack.process.close(30)
+    stack.process.close(DEADLINE_S)
 
 
 def test_rows_of_a_table(tmp_path, monkeypatch) -> None:
@@ -201,7 +201,7 @@ def test_home_assistant(tmp_path, embedded_mqtt) -> None:
     send(stack, a=71.5, b=3)
     with MqttClient(embedded_mqtt.host, embedded_mqtt.port, "home") as home:
         home.subscribe("homeassistant/sensor/+/+")
-        until(lambda: len(home.received) >= 2, 10, "a sensor and its state")
+        until(lambda: len(home.received) >= 2, what="a sensor and its state")
     (topic, content), state = sorted(home.received)
     config = json.loads(content)
     assert topic == f"homeassistant/sensor/{config['unique_id']}/config"

@@ -28,6 +28,7 @@ from lake.commits import Commits, open_commits
 from lake.register import change
 from lake.tables.schema import READINGS
 from tests.kit.processes import edgewater
+from tests.kit.wait import DEADLINE_S
 
 HOT = """
 [[alarms]]
@@ -122,7 +123,7 @@ class Patient(AlarmProcess):
             for results in self._results:
                 results._due_s = 0.0
         super().look()
-        self._sender.wait(30)
+        self._sender.wait(DEADLINE_S)
         self._sender.collect(self._messages, self._tick())
         self._store(everything=False)
 

@@ -13,7 +13,7 @@ import pytest
 
 from stream_jobs.bridge.broker_connection import MqttConnection
 from stream_jobs.bridge.paho_client import ConnectAttempt
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 CONNACK = b"\x20\x02\x00\x00"
 
@@ -42,7 +42,7 @@ class Broker:
     def connect(self) -> None:
         """CONNECT, SUBSCRIBE, and their answers."""
         self.connection.tick(math.inf)
-        until(lambda: self.connection.tick(math.inf) or self.connection.fileno() >= 0, 5, "the socket to be made")
+        until(lambda: self.connection.tick(math.inf) or self.connection.fileno() >= 0, what="the socket to be made")
         self.socket, _ = self._server.accept()
         self.socket.sendall(CONNACK)
         self.turn()
@@ -56,7 +56,7 @@ class Broker:
     def turn(self, messages_max: int = 128) -> int:
         """Wait for bytes unless some are left, and read."""
         if not self.connection.unread:
-            assert select.select([self.connection.fileno()], [], [], 5)[0]
+            assert select.select([self.connection.fileno()], [], [], DEADLINE_S)[0]
         found = self.connection.read(messages_max)
         if self.connection.wants_write:
             self.connection.write()
@@ -111,7 +111,7 @@ def test_the_brokers_receive_maximum_is_kept(broker: Broker) -> None:
 def test_a_turn_has_its_limit_and_the_rest_comes_in_the_next(broker: Broker) -> None:
     """What was taken from the socket but not handed over is said to be unread."""
     broker.socket.sendall(b"".join(publish(number) for number in range(10)))
-    until(lambda: len(select.select([broker.connection.fileno()], [], [], 0)[0]) == 1, 5, "bytes")
+    until(lambda: len(select.select([broker.connection.fileno()], [], [], 0)[0]) == 1, what="bytes")
     turns = [broker.turn(4)]
     while broker.connection.unread:
         turns.append(broker.turn(4))

@@ -22,7 +22,7 @@ from deploy.certificates.x509 import new_key
 from edgewater.certificates.enrolment import REQUEST_BYTES_MAX, Enrol, encode
 from edgewater.certificates.identity import client_context
 from tests.kit.identities import TestedAuthority, request_for
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 
 class Bench:
@@ -41,7 +41,7 @@ class Bench:
     def ask(self, path: str, body: bytes = b"", context: ssl.SSLContext | None = None) -> tuple[int, dict[str, str]]:
         """POST; status and answer."""
         connection = http.client.HTTPSConnection(
-            "127.0.0.1", self.server.port, timeout=10, context=context or self.strangers
+            "127.0.0.1", self.server.port, timeout=DEADLINE_S, context=context or self.strangers
         )
         try:
             connection.request("POST", path, body)
@@ -93,14 +93,14 @@ def test_who_may_renew(bench: Bench, tmp_path: Path) -> None:
 
 def test_bounds(bench: Bench) -> None:
     """Too large is refused before it is read, too slow is closed, and beyond its room nobody is heard."""
-    large = http.client.HTTPSConnection("127.0.0.1", bench.server.port, timeout=10, context=bench.strangers)
+    large = http.client.HTTPSConnection("127.0.0.1", bench.server.port, timeout=DEADLINE_S, context=bench.strangers)
     large.putrequest("POST", "/enrol")
     large.putheader("Content-Length", str(REQUEST_BYTES_MAX + 1))
     large.endheaders()
     assert large.getresponse().status == 413
     large.close()
-    slow = [socket.create_connection(("127.0.0.1", bench.server.port), timeout=10) for _ in range(3)]
-    until(lambda: bench.server._room._value == 0, 5, "three threads")  # type: ignore[attr-defined]
+    slow = [socket.create_connection(("127.0.0.1", bench.server.port), timeout=DEADLINE_S) for _ in range(3)]
+    until(lambda: bench.server._room._value == 0, what="three threads")  # type: ignore[attr-defined]
     with pytest.raises((ssl.SSLError, ConnectionError)):
         bench.ask("/renew")
     started_s = time.monotonic()
@@ -108,7 +108,7 @@ def test_bounds(bench: Bench) -> None:
         assert one.recv(10) == b"", "closed without a word"
         one.close()
     assert time.monotonic() - started_s < 10
-    assert until(lambda: bench.ask("/renew")[0] == 403, 5)
+    assert until(lambda: bench.ask("/renew")[0] == 403)
 
 
 def test_anything_may_come(bench: Bench, seed: int) -> None:
@@ -125,7 +125,7 @@ def test_anything_may_come(bench: Bench, seed: int) -> None:
         for _ in range(generator.randrange(1, 12)):
             place = generator.randrange(len(data))
             data[place : place + generator.randrange(4)] = generator.randbytes(generator.randrange(4))
-        with socket.create_connection(("127.0.0.1", bench.server.port), timeout=10) as plain:
+        with socket.create_connection(("127.0.0.1", bench.server.port), timeout=DEADLINE_S) as plain:
             try:
                 if number % 5 == 0:
                     plain.sendall(data)

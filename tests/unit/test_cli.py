@@ -17,6 +17,7 @@ from edgewater.cli import running
 from edgewater.cli.main import COMMANDS, GROUPS, help_text, main
 from edgewater.cli.running import command_parser
 from edgewater.errors import RetryError, StopError
+from tests.kit.wait import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
 
@@ -198,7 +199,9 @@ class TestCommands:
             "slow = {'argparse', 'logging', 'dataclasses', 'typing', 'importlib.metadata'} & set(sys.modules)\n"
             "assert not slow, slow"
         )
-        subprocess.run([sys.executable, "-S", "-c", code], check=True, timeout=30, cwd=ROOT, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [sys.executable, "-S", "-c", code], check=True, timeout=DEADLINE_S, cwd=ROOT, stdout=subprocess.DEVNULL
+        )
 
     def test_every_example_is_understood(self) -> None:
         """Each command line that a help text shows parses with the parsers that it belongs to."""
@@ -225,7 +228,9 @@ class TestCommands:
             "others = {m for m in sys.modules if m.split('.')[0] in ('stream_jobs', 'lake', 'deploy', 'paho')}\n"
             "assert not others, others"
         )
-        subprocess.run([sys.executable, "-c", code], check=True, timeout=30, cwd=ROOT, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [sys.executable, "-c", code], check=True, timeout=DEADLINE_S, cwd=ROOT, stdout=subprocess.DEVNULL
+        )
 
     def test_as_a_module(self) -> None:
         """`python -m edge_agent.cli`, as launchers on devices have it, is the same command."""
@@ -234,7 +239,7 @@ class TestCommands:
             cwd=ROOT,
             capture_output=True,
             text=True,
-            timeout=30,
+            timeout=DEADLINE_S,
             check=False,
         )
         assert done.returncode == 2

@@ -16,7 +16,7 @@ import pytest
 
 from edgewater.cli.completion import SHELLS, commands, script
 from edgewater.cli.main import COMMANDS
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 CASES = [
     ("edgewater la", {"lake"}),
@@ -80,7 +80,7 @@ def test_bash(folder: Path, line: str, expected: set[str]) -> None:
     )
     done = subprocess.run(
         [needs("bash"), "--norc", "--noprofile", "-c", code],
-        cwd=folder, capture_output=True, text=True, check=True, timeout=30,
+        cwd=folder, capture_output=True, text=True, check=True, timeout=DEADLINE_S,
     )  # fmt: skip
     assert offered(done.stdout) == expected
     assert done.stderr == ""
@@ -92,7 +92,8 @@ def test_fish(folder: Path, line: str, expected: set[str]) -> None:
     code = f"source complete.fish; complete -C {shlex.quote(line)}"
     done = subprocess.run(
         [needs("fish"), "--no-config", "-c", code],
-        cwd=folder, capture_output=True, text=True, check=True, timeout=30, env={**os.environ, "HOME": str(folder)},
+        cwd=folder, capture_output=True, text=True, check=True, timeout=DEADLINE_S,
+        env={**os.environ, "HOME": str(folder)},
     )  # fmt: skip
     assert offered(done.stdout) == expected
     assert done.stderr == ""
@@ -126,14 +127,14 @@ class Typed:
             return self._seen if re.search(pattern, self._seen) else ""
 
         try:
-            return until(shown, 30, f"{pattern} on the terminal")
+            return until(shown, what=f"{pattern} on the terminal")
         except AssertionError as error:
             raise AssertionError(f"{error}; the terminal shows {self._seen!r}") from None
 
     def close(self) -> None:
         """End the shell."""
         self._process.kill()
-        self._process.wait(10)
+        self._process.wait(DEADLINE_S)
         os.close(self._master)
 
 
@@ -176,4 +177,4 @@ def test_making_a_script_loads_no_outside_library() -> None:
         "heavy = {name.split('.')[0] for name in sys.modules} & set(sys.argv[1:])\nassert not heavy, heavy"
     )
     libraries = ["pyarrow", "duckdb", "deltalake", "faust", "kafka", "aiokafka", "amqtt", "paho", "waitress"]
-    subprocess.run([sys.executable, "-c", code, *libraries], check=True, timeout=60)
+    subprocess.run([sys.executable, "-c", code, *libraries], check=True, timeout=DEADLINE_S)

@@ -27,6 +27,7 @@ from edgewater.status import StatusFile
 from lake.tables.aggregate import partials_from
 from tests.kit.lake_rows import START_US, readings
 from tests.kit.landed_lake import landed_lake
+from tests.kit.wait import DEADLINE_S
 
 START_S = START_US // 1_000_000
 DAY_S = 86_400
@@ -182,7 +183,7 @@ def test_pages_have_the_last_list_while_a_new_one_is_made(directory: Path, monke
             raise StopError("no stack")
         if name == "second":
             began.set()
-            assert go_on.wait(30)
+            assert go_on.wait(DEADLINE_S)
         return [{"device": name, "readings": ["Heat"], "silent": False, "trouble": ""}], None
 
     monkeypatch.setattr(known_devices, "device_list", made)
@@ -191,7 +192,7 @@ def test_pages_have_the_last_list_while_a_new_one_is_made(directory: Path, monke
     monkeypatch.setattr(known_devices, "OLD_S", 2000.0)
     assert devices.one("first")
     assert devices.found("heat", "", 9)["count"] == 1
-    assert began.wait(30)
+    assert began.wait(DEADLINE_S)
     assert devices.one("first")
     go_on.set()
     monkeypatch.setattr(known_devices, "OLD_S", 0.0)

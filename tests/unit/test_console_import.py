@@ -52,7 +52,7 @@ def settled(page: TestClient, identifier: str) -> Any:
         now = page.get(f"/api/import/{identifier}").json()
         return None if now["state"] in ("reading", "importing") else now
 
-    return until(found, 60, "the end of the work")
+    return until(found, what="the end of the work")
 
 
 def test_what_was_understood_stands_beside_what_the_file_says(page: TestClient, tmp_path: Path) -> None:
@@ -151,7 +151,7 @@ def test_only_some_files_are_kept(page: TestClient, tmp_path: Path, monkeypatch:
     assert len(list((tmp_path / "uploads").rglob("*.csv"))) == uploads.FILES_MAX
     monkeypatch.setattr(importing, "IDLE_S", -1.0)
     page.post("/api/do/file", json={"name": "last.csv", "bytes": 1})
-    until(lambda: not list((tmp_path / "uploads").rglob("*.csv")), 10, "nothing left")
+    until(lambda: not list((tmp_path / "uploads").rglob("*.csv")), what="nothing left")
 
 
 @pytest.mark.parametrize("name", ["a.csv", "a.b.csv.gz", "a.ZIP", "a.xlsx", ".csv", "a"])

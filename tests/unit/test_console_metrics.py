@@ -14,6 +14,7 @@ import yaml
 from deploy.console.metrics import METRICS, Disk, metrics_text
 from deploy.stack.status_document import observe
 from deploy.stack.status_values import Observed
+from tests.kit.wait import DEADLINE_S
 
 RULES = Path(__file__).parents[2] / "deploy" / "console" / "files" / "alerts.yml"
 DEVICE = 'pi "4"\\n\n'
@@ -162,11 +163,11 @@ def test_each_alert_has_a_case_that_fires_it(tmp_path: Path) -> None:
     cases = tmp_path / "cases.yml"
     cases.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": tests}))
     for command in (["check", "rules", str(RULES)], ["test", "rules", str(cases)]):
-        done = subprocess.run([promtool, *command], capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run([promtool, *command], capture_output=True, text=True, timeout=DEADLINE_S, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
     lint = subprocess.run(
         [promtool, "check", "metrics"], input=metrics_text(document(), [], devices=True), capture_output=True,
-        text=True, timeout=60, check=False,
+        text=True, timeout=DEADLINE_S, check=False,
     )  # fmt: skip
     assert lint.returncode == 0, lint.stdout + lint.stderr
 

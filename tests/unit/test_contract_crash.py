@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.kit.wait import DEADLINE_S
+
 ROOT = Path(__file__).resolve().parents[2]
 CODE = """
 from edgewater.crash import crash_point
@@ -21,7 +23,7 @@ for number in (1, 2, 3):
 def _run(point: str) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "EDGEWATER_CRASH_POINT": point}
     return subprocess.run(
-        [sys.executable, "-c", CODE], env=environment, capture_output=True, text=True, timeout=30, check=False
+        [sys.executable, "-c", CODE], env=environment, capture_output=True, text=True, timeout=DEADLINE_S, check=False
     )
 
 
@@ -65,7 +67,7 @@ def test_a_process_is_armed_while_it_runs(tmp_path: Path) -> None:
     file = tmp_path / "point"
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "EDGEWATER_CRASH_POINT": f"@{file}"}
     found = subprocess.run(
-        [sys.executable, "-c", ARMED_LATE, str(file)], env=environment, capture_output=True, text=True, timeout=30,
-        check=False,
+        [sys.executable, "-c", ARMED_LATE, str(file)], env=environment, capture_output=True, text=True,
+        timeout=DEADLINE_S, check=False,
     )  # fmt: skip
     assert (found.returncode, found.stdout.split()[-1]) == (-signal.SIGKILL, "7"), found.stderr

@@ -18,6 +18,7 @@ from deploy.stack.directory import DirectoryLock, any_free_ports, choose_port, f
 from deploy.stack.process_state import is_alive, memory_bytes
 from edgewater.errors import StopError
 from edgewater.status import StatusFile
+from tests.kit.wait import DEADLINE_S
 
 
 def _free(_port: int) -> str:
@@ -105,7 +106,7 @@ def test_earlier_parts_are_waited_for_and_their_files_removed(tmp_path: Path, mo
         with pytest.raises(StopError, match=f"old \\(process {child.pid}\\).*kill {child.pid}"):
             forget_earlier(tmp_path, told.append)
         assert len(told) == 1
-        child.communicate(b"\n", timeout=20)
+        child.communicate(b"\n", timeout=DEADLINE_S)
     forget_earlier(tmp_path, told.append)
     assert list(tmp_path.iterdir()) == []
 

@@ -15,7 +15,7 @@ from deploy.kafka.kafka_cluster import KafkaSettings, Restarts
 from deploy.stack.directory import holder
 from edgewater.errors import SettingsError, StopError
 from edgewater.status import StatusFile
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 PLAYED = """
 import signal, sys, time
@@ -77,17 +77,17 @@ def test_what_is_only_starting_is_waited_for_and_can_be_ended(tmp_path: Path) ->
     """A second `up` starts no second cluster; `down` finds it before it serves."""
     command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "2"]
     with subprocess.Popen(command) as process:
-        until(lambda: holder(tmp_path) == process.pid, 10, "the lock")
+        until(lambda: holder(tmp_path) == process.pid, what="the lock")
         assert running(tmp_path) is None
         found, started = up(tmp_path, KafkaSettings(), ["false"], {})
         assert (found["pid"], started) == (process.pid, False)
         assert down(tmp_path) is True
-        assert process.wait(5) == 0
-    command[-1] = "60"
+        assert process.wait(DEADLINE_S) == 0
+    command[-1] = "3600"
     with subprocess.Popen(command) as process:
-        until(lambda: holder(tmp_path) == process.pid, 10, "the lock")
+        until(lambda: holder(tmp_path) == process.pid, what="the lock")
         assert down(tmp_path) is True
-        assert process.wait(5) == -15
+        assert process.wait(DEADLINE_S) == -15
 
 
 def test_what_does_not_come_up_says_why(tmp_path: Path) -> None:

@@ -18,6 +18,7 @@ from deploy.broker.mqtt_settings import MqttSettings
 from deploy.certificates.sensor_passwords import add_sensor
 from tests.kit.certificates import Authority
 from tests.kit.ports import free_port
+from tests.kit.wait import DEADLINE_S
 
 
 def _text(text: str) -> bytes:
@@ -58,7 +59,7 @@ def test_a_client_that_stops_within_a_packet_is_closed(monkeypatch: pytest.Monke
     async def story() -> None:
         async with _broker() as (broker, reader, writer):
             writer.write(b"\x30\xff\xff\x0f" + _text("t"))
-            assert await asyncio.wait_for(reader.read(), 10) == b""
+            assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
             assert broker.counters()["connections"] <= 1
 
     asyncio.run(story())
@@ -108,7 +109,7 @@ def test_who_does_not_come_in_is_told_why(tmp_path: Path) -> None:
     async def answer(login: bytes, flags: int) -> int:
         reader, writer = await asyncio.open_connection("127.0.0.1", settings.plain_text_port)
         writer.write(_packet(0x10, _text("MQTT") + bytes([4, flags]) + b"\x00\x00" + _text("c") + login))
-        answer = await asyncio.wait_for(reader.readexactly(4), 10)
+        answer = await asyncio.wait_for(reader.readexactly(4), DEADLINE_S)
         writer.close()
         return answer[3]
 

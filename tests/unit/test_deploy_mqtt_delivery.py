@@ -11,6 +11,7 @@ import pytest
 
 from deploy.broker.mqtt_delivery import Outbox, TopicCache, matches, publish_head
 from deploy.broker.mqtt_settings import MqttSettings
+from tests.kit.wait import DEADLINE_S
 
 T = TypeVar("T")
 TOPIC = b"\x00\x01t"
@@ -51,7 +52,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run with a deadline."""
 
     async def bounded() -> T:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             return await coroutine
 
     return asyncio.run(bounded())

@@ -29,7 +29,7 @@ class World:
         self.files.watch("agent", "functions", [self.one, self.other])
 
     def wait(self, words: str) -> None:
-        until(lambda: (self.files.look(), any(words in text for text in self.said))[1], 30, words)
+        until(lambda: (self.files.look(), any(words in text for text in self.said))[1], what=words)
         self.said.clear()
 
 

@@ -15,13 +15,13 @@ from deploy.stack import service_supervisor as supervisor_module
 from deploy.stack.service_supervisor import RAPID_ENDS_MAX, Service, Supervisor
 from edgewater.backoff import Backoff
 from edgewater.errors import StopError
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 _READY = (
     "import sys, time; from edgewater.status import StatusFile; print('hello', flush=True); "
     "{first}; StatusFile({run!r}, {name!r}).write(state='running'); {then}"
 )
-_STAY = "time.sleep(60)"
+_STAY = "time.sleep(3600)"
 
 
 class World:
@@ -38,7 +38,7 @@ class World:
         return Service(name, [sys.executable, "-c", code], **fields)  # type: ignore[arg-type]
 
     def check_until(self, words: str) -> None:
-        until(lambda: (self.supervisor.check(), any(words in text for text in self.told))[1], 20, words)
+        until(lambda: (self.supervisor.check(), any(words in text for text in self.told))[1], what=words)
 
 
 @pytest.fixture
@@ -84,7 +84,7 @@ def test_one_that_is_a_persons_is_tried_once_and_its_own_words_are_shown(world: 
         Service("job", [sys.executable, "-c", "import sys; sys.exit('job.py:7: no')"], first_tries=1)
     )
     with pytest.raises(StopError, match=r"job ended with exit status 1; its log, .*job\.log, ends:\njob\.py:7: no$"):
-        world.supervisor.wait_ready("job", 20)
+        world.supervisor.wait_ready("job", DEADLINE_S)
 
 
 def test_the_message_of_a_command_is_the_reason(world: World) -> None:
@@ -92,14 +92,14 @@ def test_the_message_of_a_command_is_the_reason(world: World) -> None:
     code = "import sys; print('INFO begins', file=sys.stderr); sys.exit('edgewater: job.py:7: fix the file')"
     world.supervisor.start(Service("job", [sys.executable, "-c", code], first_tries=1))
     with pytest.raises(StopError, match=r"^job ended with exit status 1: job\.py:7: fix the file$"):
-        world.supervisor.wait_ready("job", 20)
+        world.supervisor.wait_ready("job", DEADLINE_S)
 
 
 def test_a_command_line_that_is_not_understood_is_not_tried_again(world: World) -> None:
     """Exit status 2."""
     world.supervisor.start(Service("part", [sys.executable, "-c", "import sys; sys.exit(2)"]))
     with pytest.raises(StopError, match="exit status 2"):
-        world.supervisor.wait_ready("part", 20)
+        world.supervisor.wait_ready("part", DEADLINE_S)
     assert world.told == []
 
 
@@ -107,7 +107,7 @@ def test_one_that_is_ready_and_dies_over_and_over_ends_it(world: World) -> None:
     """Being ready for a moment does not make it well."""
     world.supervisor.start(world.service("part", "sys.exit(3)"))
     with pytest.raises(StopError, match=f"exit status 3 {RAPID_ENDS_MAX} times in a row"):
-        until(lambda: world.supervisor.check() and False, 60, "the end of it")
+        until(lambda: world.supervisor.check() and False, what="the end of it")
     assert "hello" in world.supervisor.tail("part")
 
 
@@ -132,7 +132,7 @@ def test_groups_are_ended_together_in_the_reverse_order(world: World, tmp_path: 
     for name, group in (("a", ""), ("b", "pair"), ("c", "pair")):
         world.supervisor.start(world.service(name, first=first.format(name=name), group=group))
     for name in "abc":
-        world.supervisor.wait_ready(name, 20)
+        world.supervisor.wait_ready(name, DEADLINE_S)
     world.supervisor.end_all()
     assert ends.read_text() in ("bca", "cba")
     assert all(service.process is None for service in world.supervisor.services.values())
@@ -141,7 +141,7 @@ def test_groups_are_ended_together_in_the_reverse_order(world: World, tmp_path: 
 def test_a_second_interrupt_kills_what_is_left(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """While one that does not end is waited for."""
     world.supervisor.start(world.service("deaf", first="import signal; signal.signal(15, signal.SIG_IGN)"))
-    pid = world.supervisor.wait_ready("deaf", 20)["pid"]
+    pid = world.supervisor.wait_ready("deaf", DEADLINE_S)["pid"]
     process = world.supervisor.services["deaf"].process
     assert process is not None
     wait = process.wait
@@ -155,7 +155,7 @@ def test_a_second_interrupt_kills_what_is_left(world: World, monkeypatch: pytest
         return int(line.split()[1], 16) & 1 << (signal.SIGTERM - 1)
 
     # The child must ignore the signal before it comes.
-    until(ignored, 10, "the child to be deaf")
+    until(ignored, what="the child to be deaf")
     monkeypatch.setattr(process, "wait", interrupted)
     with pytest.raises(KeyboardInterrupt):
         world.supervisor.end_all()
@@ -166,9 +166,9 @@ def test_a_long_log_is_put_aside_and_its_writer_goes_on(world: World, monkeypatc
     """One older file is kept."""
     monkeypatch.setattr(supervisor_module, "LOG_BYTES_MAX", 100)
     world.supervisor.start(world.service("part", "[print('x' * 99, flush=True) for _ in range(2)]; " + _STAY))
-    world.supervisor.wait_ready("part", 20)
+    world.supervisor.wait_ready("part", DEADLINE_S)
     path = world.supervisor.log_path("part")
-    until(lambda: path.stat().st_size > 200, 10, "the log")
+    until(lambda: path.stat().st_size > 200, what="the log")
     world.supervisor._logs_at_s = 0.0
     world.supervisor.check()
     assert path.stat().st_size == 0

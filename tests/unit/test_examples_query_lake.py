@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 from tests.kit.landed_lake import landed_lake
+from tests.kit.wait import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
 
@@ -20,7 +21,7 @@ def test_a_lake_is_asked_from_python(tmp_path: Path) -> None:
         env={"PATH": "", "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=DEADLINE_S,
         check=False,
     )
     assert done.returncode == 0, done.stderr

@@ -17,6 +17,7 @@ from faust.transport.consumer import Consumer
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.worker.faust_source import FaustSource, _LakeConsumer, _Unread, remove_pickle
 from stream_jobs.worker.worker_settings import WorkerSettings
+from tests.kit.wait import DEADLINE_S
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -70,7 +71,7 @@ def test_a_faust_that_does_not_end_keeps_nobody(monkeypatch: pytest.MonkeyPatch)
         running = asyncio.create_task(source.run())
         await asyncio.sleep(0)
         await source.close(0.0)
-        await asyncio.wait_for(running, 5)
+        await asyncio.wait_for(running, DEADLINE_S)
 
     asyncio.run(story())
 

@@ -21,6 +21,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.columns import Column
 from edgewater.protocol.row_values import rows_of_body
 from lake.layout import check_table_name
+from tests.kit.wait import DEADLINE_S
 
 TS = 1_700_000_000_000_000
 Row = tuple[int, str, float]
@@ -320,4 +321,6 @@ class TestPublic:
             "heavy = {'sqlite3', 'paho', 'ssl', 'asyncio', 'http', 'email', 'pyarrow'} & set(sys.modules);"
             "assert not heavy, heavy"
         )
-        subprocess.run([sys.executable, "-c", code], check=True, timeout=30, cwd=Path(edge_agent.__file__).parents[1])
+        subprocess.run(
+            [sys.executable, "-c", code], check=True, timeout=DEADLINE_S, cwd=Path(edge_agent.__file__).parents[1]
+        )

@@ -10,6 +10,7 @@ import pytest
 
 from edge_agent.cli import functions_cli
 from edgewater.cli.main import main
+from tests.kit.wait import DEADLINE_S
 
 
 @pytest.fixture(autouse=True)
@@ -36,8 +37,8 @@ class TestNew:
         root = Path(functions_cli.__file__).parents[1]
         command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_green_house.py"]
         done = subprocess.run(
-            command, cwd=here, env={"PYTHONPATH": str(root), "PATH": ""}, capture_output=True, text=True, timeout=60,
-            check=False,
+            command, cwd=here, env={"PYTHONPATH": str(root), "PATH": ""}, capture_output=True, text=True,
+            timeout=DEADLINE_S, check=False,
         )  # fmt: skip
         assert done.returncode == 0, done.stdout + done.stderr
         assert "4 passed" in done.stdout
@@ -130,5 +131,5 @@ class TestCheck:
     ) -> None:
         """It is ended, and the error says so."""
         monkeypatch.setattr(functions_cli, "CHECK_TIMEOUT_S", 0.5)
-        (here / "slow.py").write_text("import time\ntime.sleep(60)\n")
+        (here / "slow.py").write_text("import time\ntime.sleep(3600)\n")
         assert "takes more than 0.5 s to load" in failed(capsys, "check", "slow.py")

@@ -16,6 +16,7 @@ from edge_agent.functions.http_ports import listening_socket
 from edge_agent.functions.http_runner import HttpRunner
 from edgewater.errors import RejectError
 from tests.kit.http import HttpCaller, call
+from tests.kit.wait import DEADLINE_S
 
 
 def app(environ: Any, start_response: Any) -> list[bytes]:
@@ -31,7 +32,7 @@ class Running:
 
     def __init__(self, application: Any) -> None:
         self.ours, self.theirs = socket.socketpair()
-        self.ours.settimeout(10)
+        self.ours.settimeout(DEADLINE_S)
         self.listening = listening_socket("127.0.0.1", 0)
         self.port = self.listening.getsockname()[1]
         self.status: object = None
@@ -75,14 +76,14 @@ def running(application: Any) -> Iterator[Running]:
         yield found
     finally:
         found.ours.close()
-        found.thread.join(10)
+        found.thread.join(DEADLINE_S)
         found.theirs.close()
         found.listening.close()
     service = found._runner._service
     assert service is not None
     service.stop()
     service._server.close()
-    service._thread.join(5)
+    service._thread.join(DEADLINE_S)
     service._server.task_dispatcher.shutdown(timeout=2)
 
 
@@ -98,7 +99,7 @@ def test_it_serves_reports_and_stops() -> None:
         assert found.report(3) == frames.Report(3, 1, 0, True, 1)
         assert call(found.port, "GET", "/").body == b"fine"
         found.ours.sendall(frames.encode(frames.Stop()))
-        found.thread.join(10)
+        found.thread.join(DEADLINE_S)
         assert found.report(4) == frames.Report(4, 1, 0, False, 1)
         assert found.status is None
 
@@ -109,7 +110,7 @@ def test_it_ends_when_the_app_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     go_on = threading.Event()
 
     def hanging(_environ: Any, start_response: Any) -> list[bytes]:
-        go_on.wait(20)
+        go_on.wait(DEADLINE_S)
         start_response("200 OK", [])
         return []
 
@@ -117,7 +118,7 @@ def test_it_ends_when_the_app_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
         for _ in range(wsgi.THREADS):
             stack.enter_context(HttpCaller(found.port)).send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert "take longer than 0.1 s" in found.message(frames.Failed).text
-        found.thread.join(10)
+        found.thread.join(DEADLINE_S)
         assert found.status == 1
         go_on.set()
 
@@ -127,7 +128,7 @@ def test_it_ends_with_the_agent() -> None:
     with running(app) as found:
         assert call(found.port, "GET", "/").status == 200
         found.ours.shutdown(socket.SHUT_RDWR)
-        found.thread.join(10)
+        found.thread.join(DEADLINE_S)
         assert not found.thread.is_alive()
 
 

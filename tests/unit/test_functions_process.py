@@ -23,7 +23,7 @@ from edgewater import limits
 from edgewater.clock import ManualClock, SystemClock
 from edgewater.errors import DecodeError, LimitError
 from edgewater.protocol.row_values import rows_of_body
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 
 class EndedProcess:
@@ -317,7 +317,7 @@ def readings_of(result: Any) -> frames.Batch:
     return batch
 
 
-def polled(found: Supervisor, condition: Callable[[], object], timeout_s: float = 20.0) -> None:
+def polled(found: Supervisor, condition: Callable[[], object], timeout_s: float = DEADLINE_S) -> None:
     """Poll until the condition holds."""
 
     def once() -> bool:
@@ -397,7 +397,7 @@ class TestSupervisor:
         found.functions[0].flush_interval_s = 60.0
         polled(found, lambda: found.functions[0].calls)
         found.stop()
-        polled(found, lambda: found.ended, 5.0)
+        polled(found, lambda: found.ended)
         assert [batch.rows for batch in taken] == [1]
         assert found.functions[0].state == "stopped"
 
@@ -406,7 +406,7 @@ class TestSupervisor:
         found, _ = supervised("@every(1)\ndef stuck():\n    while True: pass\n")
         polled(found, lambda: found.functions[0].state == "running")
         found.stop()
-        polled(found, lambda: found.ended, 10.0)
+        polled(found, lambda: found.ended)
 
     def test_what_it_started_ends_with_it(self, supervised: Any, tmp_path: Path) -> None:
         """A process that a function has started does not outlive it, also where the function ends by itself."""
@@ -420,7 +420,7 @@ class TestSupervisor:
         polled(found, lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text().endswith("."))
         child = int((tmp_path / "pid").read_text()[:-1])
         polled(found, lambda: found.functions[0].starts > 1)
-        until(lambda: not Path(f"/proc/{child}").exists() or "Z" in Path(f"/proc/{child}/stat").read_text(), 5)
+        until(lambda: not Path(f"/proc/{child}").exists() or "Z" in Path(f"/proc/{child}/stat").read_text())
 
     def test_it_reads_no_more_than_eight_batches(self, tmp_path: Path) -> None:
         """While batches are not answered the function waits; answers let it go on, in order."""
@@ -449,7 +449,7 @@ class TestSupervisor:
             assert found.states()[0]["missed"] > 10
             found.answer(waiting[0], "")
             found.stop()
-            polled(found, lambda: found.ended, 10.0)
+            polled(found, lambda: found.ended)
         finally:
             found.close()
         found.tell_lost()

@@ -20,7 +20,7 @@ from edge_agent.functions.supervisor import Source, Supervisor, Token
 from edge_agent.functions.warm import WarmParent
 from edgewater.clock import SystemClock
 from tests.kit.processes import ROOT
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 TANK = """
 from edge_agent import every
@@ -65,7 +65,7 @@ def alive(pid: int) -> bool:
         return False
 
 
-def poll_until(supervisor: Supervisor, condition: object, timeout_s: float = 20) -> None:
+def poll_until(supervisor: Supervisor, condition: object, timeout_s: float = DEADLINE_S) -> None:
     """Poll until the condition holds."""
 
     def holds() -> bool:
@@ -174,7 +174,7 @@ def test_nothing_outlives_the_agent(tmp_path: Path) -> None:
         cwd=ROOT, stderr=subprocess.DEVNULL,
     )  # fmt: skip
     try:
-        until(lambda: (tmp_path / "pids").exists() and len((tmp_path / "pids").read_text().split()) == 2, 20)
+        until(lambda: (tmp_path / "pids").exists() and len((tmp_path / "pids").read_text().split()) == 2)
         pids = [int(pid) for pid in (tmp_path / "pids").read_text().split()]
         assert all(alive(pid) for pid in pids)
     finally:

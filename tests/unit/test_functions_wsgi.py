@@ -19,7 +19,7 @@ from edge_agent.functions.wsgi import Service, check_app, own_files
 from edgewater.errors import RejectError
 from tests.kit.http import HttpCaller, call
 from tests.kit.processes import ROOT
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 BODY_BYTES_MAX = 4096
 
@@ -38,7 +38,7 @@ def served(app: Any, path: str = __file__, connections_max: int = 100) -> Iterat
     finally:
         service.stop()
         service._server.close()
-        service._thread.join(5)
+        service._thread.join(DEADLINE_S)
         service._server.task_dispatcher.shutdown(timeout=2)
 
 
@@ -210,7 +210,7 @@ class TestLimits:
         with served(echo) as (_, port), HttpCaller(port) as caller:
             caller.send(b"GET / HTTP/1.1\r\n")
             with contextlib.suppress(OSError):
-                until(lambda: caller.send(b"X: y\r\n"), 5, poll_s=0.05)
+                until(lambda: caller.send(b"X: y\r\n"), poll_s=0.05)
             assert caller.closed()
 
     def test_idle_callers_are_cut_off(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -249,7 +249,7 @@ class TestLimits:
         go_on = threading.Event()
 
         def hanging(_environ: Any, start_response: Any) -> list[bytes]:
-            go_on.wait(10)
+            go_on.wait(DEADLINE_S)
             start_response("200 OK", [])
             return [b""]
 
@@ -271,17 +271,17 @@ class TestLimits:
 
         def slow(_environ: Any, start_response: Any) -> list[bytes]:
             entered.set()
-            go_on.wait(10)
+            go_on.wait(DEADLINE_S)
             start_response("200 OK", [])
             return [b"done"]
 
         with served(slow) as (service, port), HttpCaller(port) as caller:
             caller.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-            assert entered.wait(5)
+            assert entered.wait(DEADLINE_S)
             stopping = threading.Thread(target=service.stop)
             stopping.start()
             go_on.set()
-            stopping.join(5)
+            stopping.join(DEADLINE_S)
             assert caller.answer().body == b"done"
 
 

@@ -18,6 +18,7 @@ from edgewater.certificates.tls_reasons import explained
 from edgewater.errors import SettingsError
 from stream_jobs.tls_context import checked_name, common_name, context_of
 from tests.kit.certificates import Authority
+from tests.kit.wait import DEADLINE_S
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +46,7 @@ def met(identity: Path, context: ssl.SSLContext, host: str = "127.0.0.1") -> str
         with closing(secured(here, context, host, 5)) as client:
             client.recv(1)
     finally:
-        thread.join(10)
+        thread.join(DEADLINE_S)
     return names[0]
 
 

@@ -44,7 +44,7 @@ class Bench:
             self.place.now_s = self.clock.time_us() // 1_000_000
             changes += self.upkeep.poll(connected)
             thread = self.upkeep._thread
-            until(lambda thread=thread: thread is None or not thread.is_alive(), 10)
+            until(lambda thread=thread: thread is None or not thread.is_alive())
         return changes
 
 

@@ -16,6 +16,7 @@ from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.table_files.question import Answer, Question
 from tests.kit.processes import edgewater
+from tests.kit.wait import DEADLINE_S
 
 AMBIGUOUS = "date;level\n" + "".join(f"0{day}/04/2024 08:00;{day}\n" for day in range(1, 6))
 
@@ -58,8 +59,8 @@ def test_a_terminal_is_asked_once_for_files_of_one_kind(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     os.write(ours, b"1\n")
     done = subprocess.run(
-        edgewater("import", tmp_path, "--preview"), stdin=theirs, stdout=subprocess.PIPE, stderr=theirs, timeout=60,
-        check=False,
+        edgewater("import", tmp_path, "--preview"), stdin=theirs, stdout=subprocess.PIPE, stderr=theirs,
+        timeout=DEADLINE_S, check=False,
     )  # fmt: skip
     os.close(theirs)
     said = os.read(ours, 65_536).decode()

@@ -14,7 +14,7 @@ from stream_jobs.kafka_client import LogClient, LogProducer, Member, MemberSetti
 from stream_jobs.kafka_client.cluster_health import ClusterClient
 from stream_jobs.kafka_client.topic_reader import TopicReader
 from tests.kit.log_thread import LogThread, log_thread
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +51,7 @@ def joined(servers: str) -> Member:
     there = threading.Event()
     member = Member(settings, lambda members: dict.fromkeys(members, b"all"), there.set)
     member.start()
-    assert there.wait(20)
+    assert there.wait(DEADLINE_S)
     return member
 
 
@@ -67,7 +67,7 @@ def test_a_closed_client_leaves_no_thread_and_no_connection(log: LogThread, conn
     """The log sees its connections end."""
     others, threads = set(log.connections.open), set(threading.enumerate())
     client = connect(log.bootstrap_servers)
-    until(lambda: log.connections.open - others, 5, "its connection")
+    until(lambda: log.connections.open - others, what="its connection")
     client.close()
-    until(lambda: log.connections.open <= others, 5, "its connections to end")
-    until(lambda: set(threading.enumerate()) <= threads, 5, "its threads to end")
+    until(lambda: log.connections.open <= others, what="its connections to end")
+    until(lambda: set(threading.enumerate()) <= threads, what="its threads to end")

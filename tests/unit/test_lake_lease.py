@@ -18,6 +18,7 @@ from lake.transaction import lease
 from lake.transaction.lease import LEASE_DURATION_MS, RENEWALS_MAX, LeaseWatch, Renewal
 from lake.transaction.log_state import LeaseState
 from lake.transaction.records import Lease, Publication
+from tests.kit.wait import DEADLINE_S
 
 
 def _held(sign_number: int = 7, sign_us: int = 0, duration_ms: int = LEASE_DURATION_MS) -> LeaseState:
@@ -64,7 +65,7 @@ def test_a_renewal_goes_on_until_its_block_ends_or_the_lease_is_lost() -> None:
         return renew
 
     with Renewal(renews(5)) as _:
-        assert reached.wait(10)
+        assert reached.wait(DEADLINE_S)
     assert calls == 5
     calls = 0
     reached.clear()
@@ -78,8 +79,8 @@ def test_a_renewal_goes_on_until_its_block_ends_or_the_lease_is_lost() -> None:
 
     renewal = Renewal(always)
     with renewal:
-        assert reached.wait(10)
-        renewal._thread.join(10)
+        assert reached.wait(DEADLINE_S)
+        renewal._thread.join(DEADLINE_S)
     assert calls == RENEWALS_MAX
 
 

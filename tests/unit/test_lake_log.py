@@ -29,6 +29,7 @@ from lake.transaction.records import (
     encode_record,
 )
 from tests.kit.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
+from tests.kit.wait import DEADLINE_S
 
 
 def test_a_clock_that_is_far_ahead_adds_nothing(tmp_path: Path) -> None:
@@ -124,7 +125,7 @@ def test_the_loser_of_a_number_learns_that_it_is_fenced(tmp_path: Path) -> None:
 
 def _contend(root: Path, name: str, count: int, gate: multiprocessing.synchronize.Barrier) -> None:
     log = open_log(root)
-    gate.wait(30)
+    gate.wait(DEADLINE_S)
     for index in range(count):
         assert _decide(log, f"{name}{index}") is not None
 
@@ -138,7 +139,7 @@ def test_processes_that_contend_get_a_number_each(tmp_path: Path) -> None:
     for process in processes:
         process.start()
     for process in processes:
-        process.join(60)
+        process.join(DEADLINE_S)
         assert process.exitcode == 0
     log_state = open_log(tmp_path).refresh()
     assert log_state.number == 100

@@ -40,7 +40,7 @@ from stream_jobs.worker.maintenance_thread import UpkeepThread
 from tests.kit.lake_keeper import keep
 from tests.kit.lake_log import AT_US, HandmadeLog, decision, lease, staging
 from tests.kit.lake_rows import readings
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 HOUR_US = 3_600_000_000
 LIMITS = Limits(1_000_000, 1_000_000)
@@ -709,7 +709,7 @@ def test_the_thread_goes_on_after_an_error(monkeypatch: pytest.MonkeyPatch) -> N
     worker, alarms = thread(steps, monkeypatch)
     assert worker.fields() == {}
     worker.start()
-    assert steps.emptied.wait(10)
+    assert steps.emptied.wait(DEADLINE_S)
     worker.close()
     assert (worker.fields()["errors"], worker.fields()["last_error"]) == (1, "no space left")
     assert alarms == []
@@ -736,7 +736,7 @@ def test_pauses_grow_from_error_to_error_and_no_further(monkeypatch: pytest.Monk
     steps = Scripted(RetryError("a"), RetryError("b"), "did c", RetryError("d"))
     worker, _ = thread(steps, monkeypatch)
     worker.start()
-    assert steps.emptied.wait(10)
+    assert steps.emptied.wait(DEADLINE_S)
     worker.close()
     assert pauses == [1, 2, 1]
 
@@ -746,7 +746,7 @@ def test_what_nobody_foresaw_is_an_alarm(monkeypatch: pytest.MonkeyPatch) -> Non
     """Maintenance ends, with the reason."""
     worker, alarms = thread(Scripted(ValueError("odd")), monkeypatch)
     worker.start()
-    until(lambda: not worker._thread.is_alive(), 10)
+    until(lambda: not worker._thread.is_alive())
     assert len(alarms) == 1
     assert "ValueError: odd" in alarms[0]
     worker.close()

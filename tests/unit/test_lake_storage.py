@@ -14,6 +14,7 @@ import pytest
 from edgewater.errors import RetryError, StopError
 from lake import layout
 from lake.stores.storage import DirectoryStorage
+from tests.kit.wait import DEADLINE_S
 
 
 @pytest.fixture
@@ -102,7 +103,7 @@ def test_one_process_is_alone_in_a_folder(tmp_path: Path) -> None:
     with pytest.raises(RetryError, match="another process mends transactions"), storage.alone("transactions"):
         pass
     process.kill()
-    process.join(30)
+    process.join(DEADLINE_S)
     with storage.alone("transactions"):
         pass
     with pytest.raises(RetryError, match="locking missing failed"), storage.alone("missing"):

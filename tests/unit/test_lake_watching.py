@@ -14,7 +14,7 @@ from edgewater.errors import RetryError, StopError
 from lake import commits
 from lake.transaction import watching
 from lake.transaction.watching import NEAR, Watching
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def test_the_holder_applies_what_another_process_has_decided(tmp_path: Path) -> 
     with lake.open(tmp_path, create=True) as holder, lake.open(tmp_path) as other:
         holder.commit(_rows(1))
         number = other._commits.commit(other._commits.prepare(_rows(2)))
-        until(lambda: other._commits.progress().published >= number, 5)
+        until(lambda: other._commits.progress().published >= number)
         assert holder._commits._coordinator.holds()
         with other.transaction() as t:
             t.append("t", pa.table({"n": [3]}))
@@ -48,10 +48,10 @@ def test_an_idle_holder_gives_the_lease_back(tmp_path: Path, monkeypatch: pytest
     with lake.open(tmp_path, create=True) as here, lake.open(tmp_path) as other:
         here.commit(_rows(1))
         assert here._commits._coordinator._watching is not None
-        until(lambda: here._commits._coordinator._watching._thread is None, 5)  # type: ignore[union-attr]
+        until(lambda: here._commits._coordinator._watching._thread is None)  # type: ignore[union-attr]
         assert not here._commits._coordinator.holds()
         assert other.commit(_rows(2)) == other.snapshot().transaction
-        until(lambda: not other._commits._coordinator.holds(), 5)
+        until(lambda: not other._commits._coordinator.holds())
         assert here.commit(_rows(3)) == here.snapshot().transaction
 
 
@@ -96,9 +96,9 @@ def test_what_cannot_be_done_now_is_tried_again(caplog: pytest.LogCaptureFixture
     applier.error = RetryError("not now")
     watch = Watching(applier, SystemClock(), NEAR)
     watch.start()
-    assert applier.reached.wait(5)
+    assert applier.reached.wait(DEADLINE_S)
     applier.held = False
-    until(lambda: watch._thread is None, 5)
+    until(lambda: watch._thread is None)
     assert caplog.text.count("not applied yet: not now") == 1
 
 
@@ -108,7 +108,7 @@ def test_what_nobody_can_do_is_told_once(caplog: pytest.LogCaptureFixture) -> No
     applier.error = StopError("transaction 7 is damaged")
     watch = Watching(applier, SystemClock(), NEAR)
     watch.start()
-    until(lambda: watch._thread is None, 5)
+    until(lambda: watch._thread is None)
     assert applier.calls == 1
     assert "not applied by this process any more: transaction 7 is damaged" in caplog.text
     watch.start()

@@ -13,6 +13,7 @@ from stream_jobs.log.batches import validate
 from stream_jobs.log.codes import Code
 from stream_jobs.log.durability import Durability, sync_job
 from stream_jobs.log.partition import Partition, SyncJob
+from tests.kit.wait import DEADLINE_S
 
 from .log_records import make_batch, make_partition
 
@@ -31,7 +32,7 @@ class HeldSync:
     def __call__(self, job: SyncJob) -> OSError | None:
         self.jobs.append(job)
         self.begun.release()
-        assert self.go.acquire(timeout=10)
+        assert self.go.acquire(timeout=DEADLINE_S)
         return self.error or sync_job(job)
 
 
@@ -60,7 +61,7 @@ def partition_of(directory: Path, durability: Durability) -> Partition:
 
 async def begun(held: HeldSync) -> None:
     """Wait until the sync thread is in a sync."""
-    assert await asyncio.to_thread(held.begun.acquire, timeout=10)
+    assert await asyncio.to_thread(held.begun.acquire, timeout=DEADLINE_S)
 
 
 def append(partition: Partition, told: list[Code]) -> None:

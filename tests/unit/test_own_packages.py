@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.house.sources import ROOT
+from tests.kit.wait import DEADLINE_S
 
 JOB = """from edgewater import Job
 job = Job('alerts')
@@ -27,7 +28,7 @@ def run(folder: Path, script: str, *command: str) -> subprocess.CompletedProcess
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=DEADLINE_S,
         check=False,
     )
 

@@ -11,6 +11,7 @@ import pytest
 import edgewater
 import lake
 from tests.house.sources import ROOT
+from tests.kit.wait import DEADLINE_S
 
 NAMES = ["Job", "Message", "every", "on_stream", "on_topic", "open", "readings", "testing"]
 
@@ -18,7 +19,12 @@ NAMES = ["Job", "Message", "every", "on_stream", "on_topic", "open", "readings",
 def run(code: str, *options: str) -> subprocess.CompletedProcess[str]:
     """Run `code` in an interpreter of its own."""
     return subprocess.run(
-        [sys.executable, *options, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False
+        [sys.executable, *options, "-c", code],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE_S,
+        check=False,
     )
 
 

@@ -12,6 +12,7 @@ import pytest
 
 from edgewater import tracing
 from tests.kit.processes import ROOT
+from tests.kit.wait import DEADLINE_S
 
 RECORD = """
 import logging, sys
@@ -28,7 +29,7 @@ def _recorded(before: str = "", **environment: str) -> tuple[str, str]:
     kept = {name: value for name, value in os.environ.items() if not name.startswith("OTEL_")}
     done = subprocess.run(
         [sys.executable, "-c", RECORD.format(before=before)], cwd=ROOT, env=kept | environment, capture_output=True,
-        text=True, timeout=60, check=True,
+        text=True, timeout=DEADLINE_S, check=True,
     )  # fmt: skip
     return done.stdout.strip(), done.stderr
 

@@ -16,6 +16,7 @@ from stream_jobs.worker.batching import Record
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.worker_settings import WorkerSettings
 from stream_jobs.worker.writing import LakeWriter
+from tests.kit.wait import DEADLINE_S
 from tests.kit.worker_world import Link, MemoryLake, MemoryLog, expected_rows, readings_message
 
 MIB = 1 << 20
@@ -88,10 +89,10 @@ def run(world: World, story: Callable[[], Coroutine[Any, Any, None]]) -> None:
     async def both() -> None:
         task = asyncio.create_task(world.service.run())
         try:
-            await asyncio.wait_for(story(), 20)
+            await asyncio.wait_for(story(), DEADLINE_S)
         finally:
             await world.service.stop()
-            await asyncio.wait_for(task, 5)
+            await asyncio.wait_for(task, DEADLINE_S)
 
     asyncio.run(both())
 
@@ -167,7 +168,7 @@ def test_a_full_buffer_holds_the_source_back() -> None:
         assert not delivery.done()
         world.service.write_status()
         assert (world.reports[-1]["state"], world.reports[-1]["waiting_for"]) == ("waiting", "disk full")
-        await asyncio.wait_for(delivery, 10)
+        await asyncio.wait_for(delivery, DEADLINE_S)
         await world.until(lambda: world.written(made), "the rows")
 
     run(world, story)
@@ -388,7 +389,7 @@ def test_workers_killed_and_lakes_failing_at_random(seed: int) -> None:
             log.append(0, *[message] * rng.choice([1, 1, 2]))
         lake.prepare_errors = [RetryError("full")] * rng.choice([0, 0, 1])
         lake.decide_errors = [FencedError("moved")] * rng.choice([0, 0, 1])
-        asyncio.run(asyncio.wait_for(life(world, turn == 7), 20))
+        asyncio.run(asyncio.wait_for(life(world, turn == 7), DEADLINE_S))
     assert lake.identities() == expected_rows(made)
 
 
@@ -399,7 +400,7 @@ def test_what_comes_after_the_end_is_no_failure() -> None:
     async def story() -> None:
         await world.service.assigned([0])
         await world.service.stop()
-        await asyncio.wait_for(world.service.run(), 5)
+        await asyncio.wait_for(world.service.run(), DEADLINE_S)
 
     asyncio.run(story())
 
@@ -415,7 +416,7 @@ def test_what_a_person_has_to_fix_ends_the_worker_with_its_reason() -> None:
         world.lake.prepare_errors = [StopError("the lake is damaged")]
         await world.deliver()
         with pytest.raises(StopError, match="damaged"):
-            await asyncio.wait_for(running, 5)
+            await asyncio.wait_for(running, DEADLINE_S)
         await world.service.stop()
 
     asyncio.run(story())

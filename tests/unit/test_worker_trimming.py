@@ -213,5 +213,5 @@ def test_a_lake_that_is_always_busy_does_not_keep_the_log_from_being_trimmed(mon
     subject, _ = trimming(log, {("job", 0): chain(800)}, 100)
     upkeep = UpkeepThread(_Busy, 1.0, ManualClock(), pytest.fail, trimming=subject)
     upkeep.start()
-    until(lambda: log.start > 0, 10, "the log to be trimmed")
+    until(lambda: log.start > 0, what="the log to be trimmed")
     upkeep.close()
