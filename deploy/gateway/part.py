@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import importlib.util
 from collections.abc import Mapping
+from dataclasses import asdict
 
+from deploy.stack.configuration import as_environment
 from deploy.stack.directory import any_free_ports, port_taken
 from deploy.stack.service_supervisor import Service, edgewater_command
 from deploy.stack.stack import Addresses, Stack, client_host
@@ -29,9 +31,15 @@ def start_gateway(stack: Stack, addresses: Addresses, kept: Mapping[str, int]) -
         port = next((port for port in (kept.get("gateway", PORT), PORT) if not port_taken(settings.host, port)), 0)
     port = port or any_free_ports(settings.host, 1)
     preferred = {"mqtt": ",".join([addresses.mqtt_url, *configuration.further_brokers]), "lake": addresses.lake}
+    values = asdict(settings) | {
+        name: value for name, value in preferred.items() if not configuration.says("gateway", name)
+    }
     command = edgewater_command(
         "gateway", "--port", str(port), "--name", "gateway", "--run-dir", stack.supervisor.run_dir,
-        *configuration.options("gateway", preferred),
+        *configuration.options("gateway"),
     )  # fmt: skip
-    stack.supervisor.start(Service("gateway", command, group="workers", needed=False))
+    # All settings go into the environment: broker URLs can contain passwords, and a restarted gateway must take only
+    # its [[calls]] rules from a file that was saved in the meantime.
+    environment = as_environment("gateway", values)
+    stack.supervisor.start(Service("gateway", command, environment, group="workers", needed=False))
     return f"{'https' if settings.identity else 'http'}://{host_port(client_host(settings.host), port)}"

@@ -16,7 +16,7 @@ from edgewater.sections import SECTIONS, declaration
 from edgewater.settings import load, names_read
 from edgewater.toml_file import TomlFile
 
-__all__ = ["Configuration"]
+__all__ = ["Configuration", "as_environment"]
 
 _PARTS = ("mqtt", "log", "bridge", "worker", "mapping", "agent")
 _OWN_LOG = (
@@ -31,6 +31,21 @@ _REFUSED = {
     "edgewater up {value}",
 }
 _OWN_NAMES = ("name", "run_dir")
+
+
+def as_environment(section: str, settings: Mapping[str, object]) -> dict[str, str]:
+    """Return the environment variables that give `settings` to a child process.
+
+    Use this for any value that can contain a password, because every user of the machine can read command lines.
+    """
+    values = {
+        f"EDGEWATER_{section}__{alias}".upper(): str(settings[name])
+        for alias, name in names_read(declaration(section)).items()
+        if name in settings
+    }
+    # An inherited variable for the same setting under an older name would conflict, so it gets the same value.
+    inherited = {variable: values[variable.upper()] for variable in os.environ if variable.upper() in values}
+    return inherited | {f"EDGEWATER_{section}__{name}".upper(): str(value) for name, value in settings.items()}
 
 
 class Configuration:

@@ -16,7 +16,8 @@ START_TIMEOUT_S.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Sequence
+import os
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -24,8 +25,9 @@ from typing import Any, Self
 
 from edgewater.listening import host_port, is_loopback
 from edgewater.mqtt_url import MqttAddress
+from lake.stores.address import StoreAddress, is_url
 
-from .configuration import Configuration
+from .configuration import Configuration, as_environment
 from .directory import DirectoryLock, forget_earlier
 from .service_supervisor import FAILURES_MAX, Service, Supervisor, edgewater_command
 
@@ -73,6 +75,9 @@ class Stack:
         self.directory = directory
         self.configuration = configuration or Configuration()
         self.lake = (configuration and configuration.value("worker", "lake")) or str(directory / "lake")
+        if is_url(self.lake):
+            # The address goes into command lines and the status, so one with keys in it is rejected first.
+            StoreAddress.of(self.lake, os.environ)
         options: dict[str, Any] = {} if on_event is None else {"on_event": on_event}
         self.supervisor = Supervisor(directory / "run", on_check=on_check, **options)
         self.addresses: Addresses | None = None
@@ -136,8 +141,8 @@ class Stack:
         self.addresses = Addresses(mqtt_url, mqtt["port"], bootstrap, self.lake)
         self._start(
             "bridge", "bridge", "run", "--name", "bridge", "--bootstrap-servers", bootstrap,
-            "--mqtt", ",".join([mqtt_url, *self.configuration.further_brokers]),
             *self.configuration.options("bridge", {"partitions": self._partitions}),
+            environment=as_environment("bridge", {"mqtt": ",".join([mqtt_url, *self.configuration.further_brokers])}),
         )  # fmt: skip
         self._start_worker("worker", ())
         supervisor.wait_ready("bridge", START_TIMEOUT_S, lambda status: status.get("ready"))
@@ -145,9 +150,16 @@ class Stack:
             supervisor.wait_ready("worker", START_TIMEOUT_S)
         return self.addresses
 
-    def _start(self, name: str, *arguments: str | Path, group: str = "", first_tries: int = FAILURES_MAX) -> None:
+    def _start(
+        self,
+        name: str,
+        *arguments: str | Path,
+        environment: Mapping[str, str] | None = None,
+        group: str = "",
+        first_tries: int = FAILURES_MAX,
+    ) -> None:
         command = edgewater_command(*arguments, "--run-dir", self.supervisor.run_dir)
-        self.supervisor.start(Service(name, command, group=group, first_tries=first_tries))
+        self.supervisor.start(Service(name, command, dict(environment or {}), group=group, first_tries=first_tries))
 
     def _start_worker(self, name: str, arguments: Sequence[str | Path], first_tries: int = FAILURES_MAX) -> None:
         addresses = self._started()

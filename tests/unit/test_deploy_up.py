@@ -237,7 +237,9 @@ def test_parts_are_started_as_the_file_says(tmp_path: Path, monkeypatch: pytest.
     stack.start_agent("pi")
     assert addresses.lake == "s3://bucket/lake"
     assert "--dir" not in started["log"]
-    assert "mqtt://127.0.0.1:1,mqtt://house" in started["bridge"]
+    assert stack.supervisor.services["bridge"].environment == {
+        "EDGEWATER_BRIDGE__MQTT": "mqtt://127.0.0.1:1,mqtt://house"
+    }
     assert started["worker"][started["worker"].index("--lake") + 1] == "s3://bucket/lake"
     assert not {"--mqtt", "--dir"} & set(started["agent-pi"])
 
