@@ -93,9 +93,13 @@ def problems_of(
             f"the disk of {now.directory}/run is full ({now.free_bytes:,} bytes free): no part can write how it "
             "is, and what follows is old; make room"
         )
+    services = as_mappings(stack.get("services")) if stack is not None else []
+    failures = {as_text(service.get("name")): as_text(service.get("failure")) for service in services}
     for one in processes:
         name, pid = one["name"], one["pid"]
-        if one["state"] == "down":
+        if failures.get(name):
+            found.append(f"{name} keeps failing and is being retried: it {failures[name]}")
+        elif one["state"] == "down":
             found.append(f"{name} is down: process {pid} is gone")
         elif one["state"] == "stale" and is_full:
             continue

@@ -1,8 +1,8 @@
 """Runs the product's processes as children: start, wait until ready, start again when one dies, end in order.
 
 A child is ready when its status file names its pid. A child that ends by itself is started again after a
-back-off; one that fails over and over - before it is ready, or soon after - stops the supervisor with the end of its
-log.
+back-off. A needed child that fails over and over - before it is ready, or soon after - stops the supervisor with the
+end of its log. An optional child is retried forever, at most RETRY_MAX_S apart, and `Service.failure` says why.
 
 **Delivery**: children are asked to end when the supervisor ends in whatever way (also `kill -9`: the kernel
 sends them SIGTERM), and each of them survives `kill -9` by itself, so nothing here is needed for safety.
@@ -29,6 +29,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from edgewater.backoff import Backoff
+from edgewater.cli.cli_errors import printable
 from edgewater.errors import StopError
 from edgewater.limits import MIB
 from edgewater.status import read_status
@@ -39,10 +40,15 @@ _log = logging.getLogger("edgewater.supervisor")
 FAILURES_MAX = 5
 RAPID_ENDS_MAX = 10
 RAN_WELL_S = 10.0
+REPORTED_FAILURES = 3
+"""An optional child is reported as failing after this many failures in a row."""
+RETRY_MAX_S = 30.0
 LOG_BYTES_MAX = 16 * MIB
 MOMENT_S = 5.0
 _LOGS_INTERVAL_S = 10.0
 _BACKOFF = Backoff(0.2, 5.0)
+_SLOW_BACKOFF = Backoff(0.2, RETRY_MAX_S)
+_FAILURE_CHARACTERS_MAX = 500
 _PR_SET_PDEATHSIG = 1
 _USAGE_STATUS = 2
 """Exit status for a command line that is not understood: trying it again cannot help."""
@@ -72,7 +78,9 @@ class Service:
     group: str = ""
     first_tries: int = FAILURES_MAX
     needed: bool = True
-    """Whether the others end with it when it cannot run."""
+    """Whether the others end with it when it cannot run. Otherwise it is retried forever."""
+    failure: str = ""
+    """Why an optional child keeps failing. It is cleared once the child is ready and has run for RAN_WELL_S."""
     process: subprocess.Popen[bytes] | None = None
     restart: bool = True
     failures: int = 0
@@ -204,13 +212,13 @@ class Supervisor:
             process = service.process
             if process is not None and process.poll() is not None and service.restart:
                 ended.append(service.name)
-                self._ended(service, process)
+                self._ended(service, _how(process.returncode), is_usage_error=process.returncode == _USAGE_STATUS)
             elif process is None and service.restart and time.monotonic() >= service.start_again_at_s:
                 service.restarts += 1
                 service.announce = True
-                self._spawn(service)
-            elif service.announce and process is not None and self.status(service.name) is not None:
-                service.announce = False
+                self._respawn(service)
+            elif service.announce and process is not None and self._has_recovered(service):
+                service.announce, service.failure = False, ""
                 self._on_event(f"{service.name} runs again (process {process.pid}, start {service.restarts + 1})")
         if self._on_check is not None:
             self._on_check()
@@ -219,7 +227,22 @@ class Supervisor:
             self._bound_logs()
         return ended
 
-    def _ended(self, service: Service, process: subprocess.Popen[bytes]) -> None:
+    def _respawn(self, service: Service) -> None:
+        try:
+            self._spawn(service)
+        except OSError as error:
+            if service.needed:
+                raise
+            self._ended(service, f"could not be started ({error})")
+
+    def _has_recovered(self, service: Service) -> bool:
+        return self.has_run_well(service.name) if service.failure else self.status(service.name) is not None
+
+    def has_run_well(self, name: str) -> bool:
+        """Return True if the child's current process is ready and has run for RAN_WELL_S."""
+        return time.monotonic() - self.services[name].started_at_s >= RAN_WELL_S and self.status(name) is not None
+
+    def _ended(self, service: Service, how: str, *, is_usage_error: bool = False) -> None:
         was_ready = self.status(service.name) is not None
         ran_well = time.monotonic() - service.started_at_s >= RAN_WELL_S
         service.process = None
@@ -227,21 +250,30 @@ class Supervisor:
         service.rapid_ends = 0 if ran_well else service.rapid_ends + 1
         if was_ready:
             service.first_tries = FAILURES_MAX
-        how = _how(process.returncode)
-        if process.returncode == _USAGE_STATUS and not was_ready:
+        if is_usage_error and not was_ready:
             service.failures = max(service.failures, service.first_tries)
-        if service.failures >= service.first_tries or service.rapid_ends >= RAPID_ENDS_MAX:
+        is_hopeless = service.failures >= service.first_tries or service.rapid_ends >= RAPID_ENDS_MAX
+        if is_hopeless and service.needed:
             service.restart = False
             again = f" {service.rapid_ends} times in a row, the last time" if service.rapid_ends > 1 else ""
-            failure = f"{service.name} {how}{again}{self.last_words(service.name)}"
-            if service.needed:
-                raise StopError(failure)
-            del self.services[service.name]
-            self._on_event(f"{failure}; the others go on without it")
-            return
-        delay_s = _BACKOFF.after_s(max(service.failures + 1, service.rapid_ends))
+            raise StopError(f"{service.name} {how}{again}{self.last_words(service.name)}")
+        delay_s = (_SLOW_BACKOFF if is_hopeless else _BACKOFF).after_s(max(service.failures + 1, service.rapid_ends))
         service.start_again_at_s = time.monotonic() + delay_s
-        self._on_event(f"{service.name} {how}; starting again in {delay_s:.1f} s")
+        if not service.needed and (service.failure or max(service.failures, service.rapid_ends) >= REPORTED_FAILURES):
+            self._record_failure(service, how)
+        else:
+            self._on_event(f"{service.name} {how}; starting again in {delay_s:.1f} s")
+
+    def _record_failure(self, service: Service, how: str) -> None:
+        """Keep the latest reason for the status. Report only the first, since the retries may go on for days."""
+        last_line = self.tail(service.name).rpartition("\n")[2]
+        is_first = not service.failure
+        service.failure = printable(f"{how}: {last_line.partition(_MESSAGE)[2] or last_line}")[:_FAILURE_CHARACTERS_MAX]
+        if is_first:
+            self._on_event(
+                f"{service.name} keeps failing: it {service.failure}; the other services continue, and it is retried "
+                f"at least every {RETRY_MAX_S:g} s (its log is {self.log_path(service.name)})"
+            )
 
     def _bound_logs(self) -> None:
         """A log that has grown too long becomes its `.old`, the only one kept. Its writer goes on at the beginning."""
@@ -281,7 +313,8 @@ class Supervisor:
         self._end([service])
         service.restart = True
         service.failures = service.rapid_ends = 0
-        self._spawn(service)
+        service.failure = ""
+        self._respawn(service)
 
     def _end(self, services: Sequence[Service], timeout_s: float | None = None) -> list[int | None]:
         """SIGTERM to all of them, then wait for each."""

@@ -15,6 +15,7 @@ import contextlib
 import importlib.util
 import signal
 import socket
+import sqlite3
 import sys
 import time
 import types
@@ -26,7 +27,7 @@ from deploy.broker.mqtt_settings import MqttSettings
 from deploy.console.part import line as console_line
 from deploy.console.part import start_console
 from deploy.gateway.part import start_gateway
-from edgewater.errors import StopError, quoted
+from edgewater.errors import EdgewaterError, StopError, quoted
 from edgewater.mqtt_url import MQTT_PORT
 from edgewater.protocol.names import check_device, device_name
 from edgewater.sections import declaration
@@ -56,6 +57,8 @@ _INTERRUPTED = 130
 _FAILURE_CHARACTERS_MAX = 500
 _NEEDED = ("amqtt", "kafka", "faust", "pyarrow", "deltalake", "duckdb")
 _SECTIONS = ("mqtt", "log", "bridge", "worker", "agent")
+_INGESTION = ("mqtt", "log", "bridge", "worker")
+"""The services that rows from any device pass through. Once `up` runs, no other service can end it."""
 _USUAL_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
 
 
@@ -101,6 +104,7 @@ class Up:
         """`mqtt` or `http` -> who has its usual port."""
         self._state = "starting"
         self._failure = ""
+        self._address_error = ""
         self._status_at_s = 0.0
         self._news = News(options.directory)
         self._agent = ""
@@ -123,6 +127,8 @@ class Up:
                 self._status = StatusFile(self._stack.supervisor.run_dir, "up")
                 self._checked()
                 addresses = self._start()
+                for service in self._stack.supervisor.services.values():
+                    service.needed = service.name in _INGESTION
                 self._state = "running"
                 self._write_status()
                 self._say(
@@ -299,9 +305,18 @@ class Up:
         while True:
             self._stack.supervisor.check()
             self._saved.look()
+            self._follow_address()
+            time.sleep(_PAUSE_S)
+
+    def _follow_address(self) -> None:
+        """Keep the broker's certificate valid for this machine's addresses. A damaged CA must not end `up`."""
+        try:
             if self._door is not None and self._door.moved():
                 self._event(f"this machine has another address now; on other machines:\n{self._door.line()}")
-            time.sleep(_PAUSE_S)
+        except (EdgewaterError, OSError, sqlite3.Error) as error:
+            if self._address_error != str(error):
+                self._address_error = str(error)
+                self._event(f"warning: the broker's certificate cannot be updated, which is retried: {error}")
 
     def _checked(self) -> None:
         """With every look at the parts: say how we are, and pass on what they say."""
@@ -327,6 +342,7 @@ class Up:
                     "name": service.name,
                     "pid": 0 if service.process is None else service.process.pid,
                     "restarts": service.restarts,
+                    "failure": service.failure,
                 }
                 for service in self._stack.supervisor.services.values()
             ],

@@ -13,8 +13,11 @@ import pytest
 
 from deploy.stack import service_supervisor as supervisor_module
 from deploy.stack.service_supervisor import RAPID_ENDS_MAX, Service, Supervisor
+from deploy.stack.status_document import observe
+from deploy.stack.status_files import look
 from edgewater.backoff import Backoff
 from edgewater.errors import StopError
+from edgewater.status import StatusFile
 from tests.kit.wait import DEADLINE_S, until
 
 _READY = (
@@ -111,15 +114,42 @@ def test_one_that_is_ready_and_dies_over_and_over_ends_it(world: World) -> None:
     assert "hello" in world.supervisor.tail("part")
 
 
-def test_one_that_the_others_do_not_need_ends_alone(world: World) -> None:
-    """It is told with its reason, once, and the others run on."""
-    world.supervisor.start(world.service("part"))
-    world.supervisor.start(world.service("extra", first="raise SystemExit('no room')", needed=False, first_tries=1))
-    world.check_until("extra ended")
-    assert "no room; the others go on without it" in world.told[0]
-    assert world.supervisor.check() == []
-    assert [*world.supervisor.services] == ["part"]
-    assert world.supervisor.wait_ready("part")
+@pytest.mark.parametrize("when", ["first", "then"], ids=["before it is ready", "after it is ready"])
+def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it_recovers(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, when: str
+) -> None:
+    monkeypatch.setattr(supervisor_module, "_SLOW_BACKOFF", Backoff(0.01, 0.02))
+    monkeypatch.setattr(supervisor_module, "RAPID_ENDS_MAX", 3)
+    monkeypatch.setattr(supervisor_module, "RAN_WELL_S", float("inf"))
+    fixed = tmp_path / "fixed"
+    fail = f"import os; os.path.exists({str(fixed)!r}) or sys.exit('edgewater: mqtt://me:sesame@hub refuses')"
+    code = {"first": fail} if when == "first" else {"then": f"{fail}; {_STAY}"}
+    service = world.supervisor.start(world.service("extra", **code, needed=False, first_tries=1))
+
+    def problems() -> list[str]:
+        entry = {"name": "extra", "pid": 0, "failure": service.failure}
+        StatusFile(world.run_dir, "up").write(state="running", services=[entry])
+        return list(observe(look(tmp_path, dict), None)["problems"])
+
+    until(lambda: (world.supervisor.check(), service.restarts > 3)[1], what="more retries than a needed one gets")
+    reason = "it ended with exit status 1: mqtt://***@hub refuses"
+    assert problems() == [f"extra keeps failing and is being retried: {reason}"]
+    assert len([line for line in world.told if f"extra keeps failing: {reason}" in line]) == 1
+
+    fixed.touch()
+    restarts = service.restarts
+    until(lambda: (world.supervisor.check(), service.restarts > restarts or world.supervisor.status("extra"))[1])
+    monkeypatch.setattr(supervisor_module, "RAN_WELL_S", 0.0)
+    until(lambda: (world.supervisor.check(), not service.failure)[1], what="the recovery")
+    assert "extra runs again" in world.told[-1]
+    assert problems() == []
+
+
+def test_an_optional_service_that_cannot_be_spawned_is_retried(world: World) -> None:
+    service = world.supervisor.start(Service("extra", ["false"], needed=False))
+    service.command = [str(world.run_dir / "missing")]
+    world.check_until("extra keeps failing: it could not be started")
+    assert service.restart
 
 
 def test_groups_are_ended_together_in_the_reverse_order(world: World, tmp_path: Path) -> None:
