@@ -266,6 +266,8 @@ class Agent:
             "connections": sender.connections,
             "hellos": sender.hellos,
             "last_error": sender.last_error,
+            "function_rows_lost": self._supervisor.losses.rows,
+            "function_messages_lost": self._supervisor.losses.messages,
             "functions": self._supervisor.states(),
             **self._identity_fields(),
         }

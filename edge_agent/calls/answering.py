@@ -33,6 +33,7 @@ class Answering:
         self._support = Support(settings, status)
         self._of_functions: tuple[str, ...] = ()
         supervisor.replied = self._desk.replied
+        supervisor.resubscribe = sender.resubscribe
         if self._on:
             logging.getLogger().addHandler(self._support)
 
@@ -77,7 +78,7 @@ class Answering:
         }
 
     def _give(self, function: FunctionProcess, call: Call) -> None:
-        function.send(call)
+        function.give_call(call)
         self._supervisor.give(function)
 
     def _publish(self, topic: str, payload: bytes) -> None:

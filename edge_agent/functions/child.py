@@ -4,8 +4,9 @@ Forked by the warm parent, or started afresh, with a socket; imports neither SQL
 its Stop, by the closed socket, or by the kernel (PR_SET_PDEATHSIG) while user code is busy.
 
 **Delivery**: rows that the agent has not answered for are not promised; they end with this process. A message, or rows
-of another function, are answered for after the call with them, whatever came of it: at most once. After Stop there is
-no further call.
+of another function, are answered for after the call with them, whatever came of it: at most once. After Stop only
+gateway calls that have already arrived are run; the agent keeps the remaining messages for the next process. Buffered
+rows are flushed on time and on Stop even during a long call (`long_calls.py`).
 **Bounds**: UNANSWERED_MAX batches of a stream wait for an answer, then the function is not called: the agent is told
 each second what waits here, and calls that this delays are left out and counted. The agent lets IN_HAND_MAX messages
 wait here. Failures are reported at most once a second, with their number."""
@@ -29,6 +30,7 @@ from edgewater.protocol.row_values import rows_of_body
 
 from .function_calls import Work
 from .loader import Program, load_builtin, load_file
+from .long_calls import LONG_CALL_S, LongCallWatcher
 from .process_frames import (
     TEXT_CHARACTERS_MAX,
     Answer,
@@ -42,6 +44,7 @@ from .process_frames import (
     Report,
     Rows,
     Stop,
+    Stopped,
     Taken,
 )
 
@@ -110,7 +113,22 @@ class Runner:
         self._failure_told_s = float("-inf")
 
     def run(self) -> None:
-        """Until Stop; then what is gathered is sent and answered for. EOFError or OSError when the agent is gone."""
+        """Run until Stop, then send the buffered rows. Raise EOFError or OSError if the agent is gone."""
+        work = self._work
+        work.around_call = watcher = LongCallWatcher(self._clock, lambda: work.rows > 0, self._flush_during_call)
+        try:
+            self._run_until_stop()
+            for thing in list(self._in_hand):
+                if isinstance(thing, calls.Call):
+                    self._answer(thing)
+        finally:
+            watcher.close()
+        self.flush()
+        self._report()
+        self._channel.send(Stopped())
+        work.close()
+
+    def _run_until_stop(self) -> None:
         work = self._work
         report_at_s = self._clock.monotonic_s() + _REPORT_INTERVAL_S
         while not self._stopping:
@@ -126,16 +144,22 @@ class Runner:
                     self._answer(thing)
                 else:
                     self.take(thing)
+                if self._clock.monotonic_s() - now_s >= LONG_CALL_S:
+                    self._receive_pending()  # A Stop must not wait behind more messages that take this long.
             if now_s >= work.flush_at_s:
                 self.flush()
             if now_s >= report_at_s:
                 self._report()
                 report_at_s = now_s + _REPORT_INTERVAL_S
-        self.flush()
-        while self._unanswered:
-            self._receive(_WAIT_S)
-        self._report()
-        work.close()
+
+    def _receive_pending(self) -> None:
+        while self._receive(0.0):
+            pass
+
+    def _flush_during_call(self) -> None:
+        self._receive_pending()
+        if self._stopping or self._clock.monotonic_s() >= self._work.flush_at_s:
+            self.flush()
 
     def call(self) -> None:
         """One call by the timer; its failure is told to the agent and is no failure of this process."""
@@ -199,7 +223,7 @@ class Runner:
             self._channel.send(self._made.popleft())
             self._unanswered.append(stream)
 
-    def _receive(self, timeout_s: float) -> None:
+    def _receive(self, timeout_s: float) -> bool:
         message = self._channel.receive(timeout_s)
         if isinstance(message, Answer):
             self._unanswered.popleft()
@@ -209,6 +233,7 @@ class Runner:
             self._in_hand.append(message)
         elif isinstance(message, Stop):
             self._stopping = True
+        return message is not None
 
     def _tell_notes(self, left_out_before: int) -> None:
         notes = self._work.notes
@@ -228,11 +253,11 @@ class Runner:
 
     def _report(self) -> None:
         work = self._work
-        held = sum(batch.rows for batch in self._made) + work.rows if self._made else 0
+        buffered = sum(batch.rows for batch in self._made) + work.rows
         self._channel.send(
             Report(
-                work.calls, self._failed, work.missed_by_now, self._failing, held=held,
-                left_out=work.notes.left_out, trouble=self._trouble,
+                work.calls, self._failed, work.missed_by_now, self._failing, held=buffered if self._made else 0,
+                left_out=work.notes.left_out, trouble=self._trouble, buffered=buffered,
             )
         )  # fmt: skip
 

@@ -6,6 +6,8 @@ runs to its end, on one event loop kept for the function."""
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import types
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -17,6 +19,7 @@ from .api import Message
 from .loader import Declared
 from .process_frames import Batch, Deliver, Rows
 from .returned_rows import collector
+from .table_rows import CALL_ROWS_MAX
 from .value_notes import ValueNotes
 
 if TYPE_CHECKING:
@@ -42,6 +45,8 @@ class Work:
         self._collector = collector(name, self.declaration.stream, batch_rows)
         self._flush_interval_s = flush_interval_s
         self._loop: asyncio.Runner | None = None
+        self.around_call: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+        """Entered while user code runs. During that time another thread may call `flush`."""
         self.flush_at_s = _NEVER_S
         self.next_call_s = clock.monotonic_s() if self.declaration.interval_s else _NEVER_S
 
@@ -88,9 +93,13 @@ class Work:
     def _added(self, call: Callable[..., Any], *arguments: object) -> Iterator[Batch]:
         self.calls += 1
         began_us = self._clock.time_us()
-        result = call(*arguments)
-        if isinstance(result, (types.CoroutineType, Awaitable, AsyncIterator)):
-            result = self._awaited(result)
+        with self.around_call:
+            result = call(*arguments)
+            if isinstance(result, (types.CoroutineType, Awaitable, AsyncIterator)):
+                result = self._awaited(result)
+            if isinstance(result, Iterator):
+                # A generator's body is user code too. One row over the limit lets the collector reject the call.
+                result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
         bodies = self._collector.add(result, began_us)
         return self._watched(bodies)
 

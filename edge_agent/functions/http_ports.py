@@ -113,6 +113,11 @@ class HttpPorts:
         """Where function `name` is served; empty when it is not."""
         return url_of(self._sockets[name]) if name in self._sockets else ""
 
+    def release(self, name: str) -> None:
+        """Close the socket of a function that no longer serves HTTP, so that callers are refused and do not hang."""
+        if (listening := self._sockets.pop(name, None)) is not None:
+            listening.close()
+
     def close(self) -> None:
         """Close all."""
         for each in self._sockets.values():

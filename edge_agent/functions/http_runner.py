@@ -8,9 +8,9 @@ import socket
 import threading
 import time
 
-from edgewater.protocol.calls import Call, failure, too_late
+from edgewater.protocol.calls import Call, device_clock_s, failure, too_late
 
-from .process_frames import TEXT_CHARACTERS_MAX, Channel, Failed, Listen, Report, Stop
+from .process_frames import TEXT_CHARACTERS_MAX, Channel, Failed, Listen, Report, Stop, Stopped
 from .wsgi import THREADS, Service, check_app, require_waitress
 from .wsgi_call import called
 
@@ -52,10 +52,12 @@ class HttpRunner:
             if time.monotonic() >= report_at_s:
                 report_at_s = time.monotonic() + _INTERVAL_S
                 self._report()
-        if self._service is not None:
-            self._service.stop()
+        # The agent decides how long requests in flight may take, and kills this process after that.
+        while self._service is not None and not self._service.stop():
+            self._report()
         self._calls.join()
         self._report()
+        self._channel.send(Stopped())
 
     def _answer_all(self) -> None:
         while True:
@@ -67,7 +69,8 @@ class HttpRunner:
     def _answer(self, call: Call) -> None:
         assert self._service is not None, "Listen comes first"
         try:
-            reply = too_late(call) or called(self._service.app, call)
+            with self._service.track_gateway_call(call.deadline_s - device_clock_s()):
+                reply = too_late(call) or called(self._service.app, call)
         except Exception as error:  # noqa: BLE001 - an app may raise anything in the middle of its answer
             self._tell(f"{type(error).__name__}: {error}", self._path)
             reply = failure(call.id, "done", 502, "the app broke off its answer; the device's log has the rest")

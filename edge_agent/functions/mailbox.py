@@ -2,7 +2,7 @@
 
 The network thread of MQTT puts messages in, the main thread takes them out; neither ever waits for a function.
 
-**Delivery**: at most once: nothing here survives the agent, and what a process had in hand when it ended is gone.
+**Delivery**: at most once: nothing here survives the agent, and a message whose call was cut short is gone.
 **Bounds**: for each function MESSAGES_MAX things of WAITING_BYTES_MAX together; then the oldest is dropped, counted
 as missed. A message over MESSAGE_BYTES_MAX is not taken, counted likewise. Of TOPICS_KNOWN_MAX topics a function's
 latest message is known again when the broker repeats it.
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict, deque
+from collections.abc import Sequence
 
 from edgewater import limits
 
@@ -49,6 +50,33 @@ class Mailbox:
         """Let `thing` wait; the oldest are dropped where there is no room."""
         self._things.append(thing)
         self._bytes += _size(thing)
+        self._trim()
+
+    def put_back(self, things: Sequence[Deliver | Rows]) -> None:
+        """Return unprocessed messages to the front of the queue, in their order."""
+        self._things.extendleft(reversed(things))
+        self._bytes += sum(map(_size, things))
+        self._trim()
+
+    def keep_matching(self, topic: str, reads: str) -> int:
+        """Drop the messages that do not match this trigger, count them as missed, and return their number."""
+        before = len(self._things)
+        self._things = deque(
+            thing
+            for thing in self._things
+            if (thing.stream == reads if isinstance(thing, Rows) else topic and matches(topic, thing.topic))
+        )
+        self._bytes = sum(map(_size, self._things))
+        dropped = before - len(self._things)
+        self.missed += dropped
+        return dropped
+
+    def forget_delivered(self) -> None:
+        """Accept retained messages again, except on topics that still have a message in the queue."""
+        queued = {thing.topic for thing in self._things if isinstance(thing, Deliver)}
+        self._latest = OrderedDict((topic, payload) for topic, payload in self._latest.items() if topic in queued)
+
+    def _trim(self) -> None:
         while len(self._things) > MESSAGES_MAX or self._bytes > WAITING_BYTES_MAX:
             self._bytes -= _size(self._things.popleft())
             self.missed += 1
@@ -93,6 +121,33 @@ class Mailboxes:
                 if what:
                     places[function] = what, mailbox
             return mailbox
+
+    def close(self, function: str) -> None:
+        """Stop collecting messages for `function`."""
+        self.open(function)
+
+    def get_trigger(self, function: str) -> tuple[str, str]:
+        """Return the topic filter and the stream for which `function` has a mailbox. At least one is empty."""
+        with self._lock:
+            return self._topics.get(function, ("",))[0], self._streams.get(function, ("",))[0]
+
+    def hand_over(self, old_name: str, new_name: str) -> None:
+        """Pass a mailbox to a new version of its function, which has not seen any retained message yet."""
+        with self._lock:
+            for places in (self._topics, self._streams):
+                if old_name in places:
+                    places[old_name][1].forget_delivered()
+                    places[new_name] = places.pop(old_name)
+
+    def put_back(self, mailbox: Mailbox, things: Sequence[Deliver | Rows]) -> None:
+        """Return unprocessed messages to the front of `mailbox`."""
+        with self._lock:
+            mailbox.put_back(things)
+
+    def keep_matching(self, mailbox: Mailbox, topic: str, reads: str) -> int:
+        """Drop the messages in `mailbox` that do not match this trigger, and return their number."""
+        with self._lock:
+            return mailbox.keep_matching(topic, reads)
 
     @property
     def filters(self) -> tuple[str, ...]:

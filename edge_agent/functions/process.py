@@ -1,7 +1,7 @@
 """One function's process, seen from the agent: started, listened to, answered, ended, started again.
 
-**Delivery**: an answer goes to the process that sent the batch, never to the one after it (`run_number`). What a
-process had in hand of messages and rows when it ended is not given to the next one, and counts as missed.
+**Delivery**: an answer goes to the process that sent the batch, never to the one after it (`run_number`). A message
+whose call may have started is never delivered again and counts as missed; the process's other messages are kept.
 **Bounds**: at most IN_HAND_MAX messages are at a process, and none is sent while an earlier one does not fit the
 socket. A process that breaks the protocol - a frame over its limit, more than UNANSWERED_MAX batches of a stream
 without an answer - is killed and started again with back-off: RESTART_MIN_S, doubling to RESTART_MAX_S, reset after
@@ -23,6 +23,7 @@ from typing import Protocol
 
 from edgewater.backoff import Backoff
 from edgewater.errors import DecodeError
+from edgewater.protocol.calls import Call, Reply, device_clock_s
 
 from .api import Declaration
 from .child import IN_HAND_MAX, UNANSWERED_MAX
@@ -38,6 +39,7 @@ from .process_frames import (
     Load,
     Rows,
     Stop,
+    Stopped,
     Taken,
     decode_from_function,
     encode,
@@ -48,6 +50,10 @@ __all__ = ["ROOT", "FunctionProcess", "Process", "Source", "Start", "start_proce
 RESTART_MIN_S = 0.2
 RESTART_MAX_S = 30.0
 RAN_WELL_S = 10.0
+_EXIT_TIMEOUT_S = 2.0
+_LOADING_GRACE_S = 0.2
+_REPLY_MARGIN_S = 1.0
+"""A call's deadline is the last moment to start it. Its gateway waits a little longer for the reply."""
 _RESTARTS = Backoff(RESTART_MIN_S, RESTART_MAX_S)
 _RECEIVE_BYTES = 256 * 1024
 ROOT = Path(__file__).resolve().parents[2]
@@ -131,12 +137,18 @@ class FunctionProcess:
     start_at_s: float = 0.0
     started_at_s: float = 0.0
     kill_at_s: float = float("inf")
+    stop_by_s: float = float("inf")
+    loaded: bool = False
+    finished: bool = False
+    """Whether the process has confirmed that it sent everything after Stop."""
     unanswered: deque[str] = field(default_factory=deque)
     """The streams of its batches that are not answered for, in order."""
     submitted_rows: int = 0
     """Rows of all its batches that nobody has answered for, those of ended processes too."""
     held_rows: int = 0
     """Rows that wait at the process, since the spool has not taken the ones before."""
+    buffered_rows: int = 0
+    """A lower bound for the rows that the process has not sent yet, from its last report."""
     calls: int = 0
     failed: int = 0
     missed: int = 0
@@ -148,11 +160,16 @@ class FunctionProcess:
     last_error: str = ""
     declaration: Declaration | None = None
     mailbox: Mailbox | None = None
-    in_hand: int = 0
+    given: deque[Deliver | Rows] = field(default_factory=deque)
+    """Messages that were sent to the process and are not Taken yet, oldest first."""
+    call_deadlines_s: dict[str, float] = field(default_factory=dict)
+    """The deadlines of gateway calls in flight, by call id."""
     lost: int = 0
     """Messages that ended with a process of this function."""
     not_run: str = ""
     """Why another function of the same file is not run."""
+    duplicates: set[str] = field(default_factory=set)
+    """Functions of the same file that are not run because another file uses their names."""
     unheard: bool = False
     """It is not to run, and what it sent before it was ended is not taken."""
     topic_refused: str = ""
@@ -172,6 +189,7 @@ class FunctionProcess:
         self.starts += 1
         self.calls = self.failed = self.missed = self.refused = self.held_rows = self.left_out = 0
         self.trouble = ""
+        self.loaded = self.finished = False
         self.send(Load(self.source.builtin, self.source.path, self.name, self.batch_rows, self.flush_interval_s))
         return self.connection
 
@@ -200,10 +218,26 @@ class FunctionProcess:
             except BlockingIOError:
                 return
             except OSError as error:
-                self.last_error = f"does not listen: {error}"
+                if self.state != "stopping":  # A stopping process exits without waiting for its last answers.
+                    self.last_error = f"does not listen: {error}"
                 self.unsent.clear()
                 return
             del self.unsent[:sent]
+
+    @property
+    def in_hand(self) -> int:
+        """The number of messages at the process."""
+        return len(self.given)
+
+    @property
+    def backlog(self) -> int:
+        """The largest number of batches of one stream for which the process awaits the spool's answer."""
+        return max(Counter(self.unanswered).values(), default=0) if self.process is not None else 0
+
+    @property
+    def calls_remaining_s(self) -> float:
+        """The time for which a gateway may still be waiting for a call in flight."""
+        return max(self.call_deadlines_s.values(), default=float("-inf")) + _REPLY_MARGIN_S - device_clock_s()
 
     @property
     def takes_more(self) -> bool:
@@ -218,12 +252,31 @@ class FunctionProcess:
     @property
     def missed_in_all(self) -> int:
         """Calls that the timer left out, and messages that never came to a call."""
-        return self.missed + self.lost + (0 if self.mailbox is None else self.mailbox.missed)
+        return self.missed + self.missed_messages
+
+    @property
+    def missed_messages(self) -> int:
+        """Messages that were dropped from the mailbox or whose call was cut short."""
+        return self.lost + (0 if self.mailbox is None else self.mailbox.missed)
 
     def give(self, thing: Deliver | Rows) -> None:
         """Give the process a message or rows, when `takes_more`."""
-        self.in_hand += 1
+        self.given.append(thing)
         self.send(thing)
+
+    def give_call(self, call: Call) -> None:
+        """Send the process a gateway call."""
+        self.call_deadlines_s[call.id] = call.deadline_s
+        self.send(call)
+
+    def reclaim_messages(self) -> tuple[list[Deliver | Rows], int]:
+        """Return the messages that an ended process never started on, and the number that are lost."""
+        # Messages are processed in order, so only the oldest can have been in a call.
+        lost = 0 if self.finished else min(1, len(self.given))
+        unprocessed = list(self.given)[lost:]
+        self.given.clear()
+        self.lost += lost
+        return unprocessed, lost
 
     def receive(self) -> list[FromFunction]:
         """What the process said. EOFError when it is gone, DecodeError when it breaks the protocol."""
@@ -238,9 +291,15 @@ class FunctionProcess:
             raise EOFError("the process has ended")
         messages = [decode_from_function(frame) for frame in self.reader.feed(data)]
         self.unanswered += [message.stream for message in messages if isinstance(message, Batch)]
-        self.in_hand -= sum(isinstance(message, Taken) for message in messages)
-        if self.in_hand < 0:
-            raise DecodeError("the process has taken messages that it was not given")
+        for message in messages:
+            if isinstance(message, Taken):
+                if not self.given:
+                    raise DecodeError("the process has taken messages that it was not given")
+                self.given.popleft()
+            elif isinstance(message, Reply):
+                self.call_deadlines_s.pop(message.id, None)
+            elif isinstance(message, Stopped):
+                self.finished = True
         if any(count > UNANSWERED_MAX for count in Counter(self.unanswered).values()):
             raise DecodeError(
                 f"{len(self.unanswered)} batches without an answer; {UNANSWERED_MAX} of a stream are allowed"
@@ -254,13 +313,27 @@ class FunctionProcess:
             self.send(Answer(refused))
 
     def stop(self, now_s: float, patience_s: float) -> None:
-        """Ask the process to send what it has and end, within `patience_s`."""
-        self.kill_at_s = now_s + patience_s
-        if self.state == "running":
+        """Ask the process to send its rows and exit within `patience_s`. A second call can only shorten that time."""
+        if self.process is None:
+            self.state = "stopped"
+            return
+        if self.state != "stopping":
+            self.state = "stopping"
             self.send(Stop())
-        else:
-            self.kill()
-        self.state = "stopping" if self.process is not None else "stopped"
+        self.stop_by_s = min(self.stop_by_s, now_s + patience_s)
+        # A file that is still loading has no rows. If its Loaded is already on the way, `mark_loaded` extends this.
+        self.kill_at_s = min(self.kill_at_s, now_s + (patience_s if self.loaded else min(patience_s, _LOADING_GRACE_S)))
+
+    def mark_loaded(self, version: bytes) -> None:
+        """Note that the process has loaded its file and may be calling the function."""
+        self.loaded, self.version, self.kill_at_s = True, version, self.stop_by_s
+        if self.state != "stopping":
+            self.state = "running"
+
+    def expect_exit(self, now_s: float) -> None:
+        """Limit the time that exit handlers and user threads may take after the process has sent everything."""
+        if self.state == "stopping":
+            self.kill_at_s = min(self.kill_at_s, now_s + _EXIT_TIMEOUT_S)
 
     def kill(self) -> None:
         """End the process and what it has started, at once."""
@@ -276,8 +349,7 @@ class FunctionProcess:
         self.kill()
         status = self.process.wait()
         self.process = None
-        self.lost += self.in_hand
-        self.in_hand = 0
+        self.call_deadlines_s.clear()
         self.unsent.clear()
         self.failures = 1 if now_s - self.started_at_s >= RAN_WELL_S else self.failures + 1
         self.start_at_s = now_s + _RESTARTS.after_s(self.failures)

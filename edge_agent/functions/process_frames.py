@@ -5,7 +5,7 @@ A frame is 4 bytes of length (little-endian) and a msgpack array whose first ele
     agent -> function   Load (what to run), Answer (to one Batch, in order), Deliver (an MQTT message), Rows (a batch of
                         another function), Listen (with the socket of a WSGI app), Call (from a gateway), Stop
     function -> agent   Loaded, Batch, Taken (one Deliver or Rows is done with), Failed (one call, or loading), Noted
-                        (for the log), Report (counters, about once a second), Reply (to a Call)
+                        (for the log), Report (counters, about once a second), Reply (to a Call), Stopped
 
 **Delivery**: a batch is the spool's when its Answer says so; a message is done with when it is Taken, whatever the
 function made of it. **Bounds**: FUNCTION_FRAME_BYTES_MAX, checked on the
@@ -45,6 +45,7 @@ __all__ = [
     "Report",
     "Rows",
     "Stop",
+    "Stopped",
     "Taken",
     "decode_from_function",
     "encode",
@@ -102,6 +103,10 @@ class Stop(msgspec.Struct, array_like=True, tag="stop", frozen=True):
     """Call no more, send what is gathered, end."""
 
 
+class Stopped(msgspec.Struct, array_like=True, tag="stopped", frozen=True):
+    """The process has sent all its rows after Stop. It has not started on any message that is not Taken."""
+
+
 class Loaded(msgspec.Struct, array_like=True, tag="loaded", frozen=True):
     """The function `name` is about to be called; `functions` are all that its file declares, by name."""
 
@@ -142,7 +147,7 @@ class Report(msgspec.Struct, array_like=True, tag="report", frozen=True):
     """Counters since the process began, and whether what was done last failed; `held` rows wait in the process until
     the agent has answered for earlier ones. Of a WSGI app: `calls` are requests, `failed` those answered with 500 and
     above, `refused` those answered with 400 to 499. `left_out` values could not be taken, and `trouble` says why where
-    the last call had one."""
+    the last call had one. `buffered` counts all rows that are not sent yet, including `held`."""
 
     calls: int
     failed: int
@@ -152,12 +157,13 @@ class Report(msgspec.Struct, array_like=True, tag="report", frozen=True):
     held: int = 0
     left_out: int = 0
     trouble: str = ""
+    buffered: int = 0
 
 
 FromAgent: TypeAlias = Load | Answer | Deliver | Rows | Listen | Call | Stop
-FromFunction: TypeAlias = Loaded | Batch | Taken | Failed | Noted | Report | Reply
+FromFunction: TypeAlias = Loaded | Batch | Taken | Failed | Noted | Report | Reply | Stopped
 _from_agent = msgspec.msgpack.Decoder(Load | Answer | Deliver | Rows | Listen | Call | Stop)
-_from_function = msgspec.msgpack.Decoder(Loaded | Batch | Taken | Failed | Noted | Report | Reply)
+_from_function = msgspec.msgpack.Decoder(Loaded | Batch | Taken | Failed | Noted | Report | Reply | Stopped)
 _encoder = msgspec.msgpack.Encoder()
 
 

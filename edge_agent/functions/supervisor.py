@@ -6,8 +6,8 @@ thread) and accepted batches of streams that a function reads go to the function
 
 **Delivery**: a batch is handed to `submit`, and the process is answered when `answer` is called for it. While the spool
 is full each function waits with its last batches, and those end with the agent: `tell_lost` says how many rows.
-Messages, and rows for functions on_stream, are given at most once: what waits ends with the agent, what a process had
-in hand with the process.
+Messages, and rows for functions on_stream, are given at most once: what waits ends with the agent, and a message whose
+call is cut short ends with its process. Both are counted in `losses`. `reloads.py` describes how a file is reloaded.
 **Bounds**: FUNCTIONS_MAX functions; each holds up to eight batches here, and messages as `mailbox.py` says. Processes
 are children of the calling thread, and die with it: call everything but `answer`, `message`, `subscribed` and `wake`
 from the main thread.
@@ -29,17 +29,19 @@ from edgewater.protocol.calls import Reply
 
 from .api import Declaration
 from .chains import cycle_text
+from .function_status import describe_function
 from .http_ports import HttpPorts, HttpSettings
+from .losses import Losses
 from .mailbox import Mailboxes
 from .process import RAN_WELL_S, FunctionProcess, Source, Start, start_process
-from .process_frames import Batch, Deliver, Failed, FromFunction, Listen, Loaded, Noted, Report, Rows
+from .process_frames import Batch, Deliver, Failed, FromFunction, Listen, Loaded, Noted, Report, Rows, Stopped
+from .reloads import Reloads
 from .topic_filter import check_filter
 
 __all__ = ["FUNCTIONS_MAX", "Source", "Submit", "Supervisor", "Token", "Want"]
 
 FUNCTIONS_MAX = 64
 STOP_PATIENCE_S = 2.0
-WAITS = "waiting for the spool"
 LOAD_PATIENCE_S = 120.0
 
 log = logging.getLogger("edgewater.functions")
@@ -98,7 +100,11 @@ class Supervisor:
         """Source -> why it could not be loaded; while none of all sources was ever loaded."""
         self._loaded_once = False
         self._stopping = False
-        self._renewed: set[Source] = set()
+        self._stop_by_s = float("inf")
+        self.losses = Losses()
+        self._reloads = Reloads(self._mailboxes, self.losses)
+        self.resubscribe: Callable[[str], None] = lambda _topic_filter: None
+        """Asks the broker to send the retained messages of a topic filter again."""
         self.replied: Callable[[Reply], None] = lambda _reply: None
         self.functions = [self._function(source, "") for source in sources]
 
@@ -139,17 +145,7 @@ class Supervisor:
     def poll(self, timeout_s: float) -> None:
         """Start what is due, take what has come, answer what was answered; waits `timeout_s` at most for it."""
         now_s = self._clock.monotonic_s()
-        for function in self.functions:
-            if function.state in ("new", "waiting") and not self._stopping and now_s >= function.start_at_s:
-                self._selector.register(function.start(now_s), selectors.EVENT_READ, function)
-            elif now_s >= function.kill_at_s:
-                function.kill()
-            elif function.state == "starting" and now_s >= function.started_at_s + LOAD_PATIENCE_S:
-                function.last_error = (
-                    f"its file {function.source.path} did not finish loading in {LOAD_PATIENCE_S:g} s; put what runs "
-                    'on, as a server or a loop, under if __name__ == "__main__"'
-                )
-                function.kill()
+        self._start_and_kill(now_s)
         for key, events in self._selector.select(max(0.0, min(timeout_s, self._pause_s(now_s)))):
             if key.data is None:
                 self._wake_receive.recv(4096)
@@ -162,27 +158,39 @@ class Supervisor:
             (function, run_number, rows, batch), refused = self._answers.popleft()
             function.submitted_rows -= rows
             function.answer(run_number, refused)
+            if refused and (run_number != function.run_number or function.state != "running"):
+                self.losses.add_rows(rows, function.name, refused)  # Its process can no longer report the failure.
             if batch is not None and not refused:
                 self._mailboxes.rows(Rows(batch.stream, batch.rows, batch.body))
         while self._subscriptions:
             self._subscription(*self._subscriptions.popleft())
+        if not self._stopping:
+            for source in self._reloads.advance(self.functions, self._clock.monotonic_s()):
+                others = [function for function in self.functions if function.source != source]
+                self.functions = [*others, self._function(source, "")]
+                self.wake()
         for function in self.functions:
             self.give(function)
-        for source in self._renewed.difference(one.source for one in self.functions if one.process is not None):
-            self._renewed.remove(source)
-            for function in self.functions:
-                if function.source == source and function.mailbox is not None:
-                    self._mailboxes.open(function.name)  # for nothing, from now on
-            self._want(self._mailboxes.filters)
-            self.functions = [*(one for one in self.functions if one.source != source), self._function(source, "")]
-            self.wake()
+
+    def _start_and_kill(self, now_s: float) -> None:
+        if not self._stopping:
+            self._reloads.extend_deadlines(self.functions, now_s)
+        for function in self.functions:
+            if function.state in ("new", "waiting") and not self._stopping and now_s >= function.start_at_s:
+                self._selector.register(function.start(now_s), selectors.EVENT_READ, function)
+            elif now_s >= function.kill_at_s:
+                function.kill()
+            elif function.state == "starting" and now_s >= function.started_at_s + LOAD_PATIENCE_S:
+                function.last_error = (
+                    f"its file {function.source.path} did not finish loading in {LOAD_PATIENCE_S:g} s; put what runs "
+                    'on, as a server or a loop, under if __name__ == "__main__"'
+                )
+                function.kill()
 
     def renew(self, source: Source) -> None:
-        """End the functions of one source in order, then load it as it is now; the others go on."""
-        self._renewed.add(source)
-        for function in self.functions:
-            if function.source == source:
-                function.stop(self._clock.monotonic_s(), STOP_PATIENCE_S)
+        """Reload one source during the following polls. The functions of other sources keep running."""
+        self._reloads.request(source, self._clock.monotonic_s())
+        self.wake()
 
     def give(self, function: FunctionProcess) -> None:
         """Give a function what waits for it, and listen for room in its socket where it did not fit."""
@@ -224,6 +232,7 @@ class Supervisor:
             function.rows += message.rows
             function.submitted_rows += message.rows
             function.held_rows = max(0, function.held_rows - message.rows)
+            function.buffered_rows = max(0, function.buffered_rows - message.rows)
             kept = message if self._mailboxes.reads(message.stream) else None
             self._submit(
                 Token(function, function.run_number, message.rows, kept), function.name, function.version, message
@@ -243,6 +252,8 @@ class Supervisor:
             log.warning("function %s: %s (%s)", function.name, message.text, message.place)
         elif isinstance(message, Loaded):
             self._loaded(function, message)
+        elif isinstance(message, Stopped):
+            function.expect_exit(self._clock.monotonic_s())
 
     def _reported(self, function: FunctionProcess, report: Report) -> None:
         calls_well = report.calls > 0 and report.failed == function.failed
@@ -251,26 +262,18 @@ class Supervisor:
             # Whatever it was, its cause is gone.
             function.last_error = ""
         function.calls, function.failed, function.missed = report.calls, report.failed, report.missed
-        function.refused, function.held_rows = report.refused, report.held
+        function.refused, function.held_rows, function.buffered_rows = report.refused, report.held, report.buffered
         function.left_out, function.trouble = report.left_out, report.trouble
 
     def _loaded(self, function: FunctionProcess, message: Loaded) -> None:
         self._loaded_once = True
         if not function.name:
-            function.name = message.name
-            known = {other.name for other in self.functions if other is not function}
-            for name in message.functions:
-                if name in known:
-                    function.not_run = f"another file has a function {name} too; rename one of them"
-                    log.error("function file %s: %s", function.source.path, function.not_run)
-                    if name == function.name:
-                        self._end_unheard(function)
-                        return
-                elif name != function.name and len(self.functions) >= FUNCTIONS_MAX:
-                    function.not_run = f"function {name} is not run: an agent has {FUNCTIONS_MAX}; start another agent"
-                    log.error("function file %s: %s", function.source.path, function.not_run)
-                elif name != function.name:
-                    self.functions.append(self._function(function.source, name))
+            self._add_functions(function, message)
+        if function.unheard:
+            return
+        if function.state == "stopping":
+            function.mark_loaded(message.version)
+            return
         declaration = message.functions.get(function.name)
         problem = "it does not say what it is" if declaration is None else self._listens(function, declaration)
         if problem:
@@ -278,17 +281,47 @@ class Supervisor:
             log.error("function %s: %s", function.name, problem)
             self._end_unheard(function)
             return
-        function.state, function.version = "running", message.version
+        function.mark_loaded(message.version)
         if function.declaration is not None and function.declaration.http:
             settings = self._ports.settings
             bounds = Listen(settings.body_bytes_max, settings.connections_max)
             function.listen(self._ports.open(function.name, function.source.path), bounds)
+        else:
+            self._ports.release(function.name)
         log.info("function %s of version %s runs", function.name, function.version.hex())
+
+    def _add_functions(self, first: FunctionProcess, message: Loaded) -> None:
+        """Name the first process of a source, and add the other functions that the source declares."""
+        first.name = message.name
+        taken = {other.name for other in self.functions if other is not first and not other.unheard}
+        for name in message.functions:
+            if name in taken:
+                first.duplicates.add(name)
+                first.not_run = f"another file has a function {name} too; rename one of them"
+                log.error("function file %s: %s", first.source.path, first.not_run)
+                if name == first.name:
+                    self._end_unheard(first)
+                    break
+            elif name != first.name and len(self.functions) >= FUNCTIONS_MAX:
+                first.not_run = f"function {name} is not run: an agent has {FUNCTIONS_MAX}; start another agent"
+                log.error("function file %s: %s", first.source.path, first.not_run)
+            elif name != first.name:
+                self.functions.append(self._function(first.source, name))
+                if first.state == "stopping":
+                    self.functions[-1].stop(self._clock.monotonic_s(), 0.0)
+        for function in self.functions:
+            if function.source == first.source and not function.unheard:
+                self._reloads.hand_over(function, message.functions)
+        if removed := self._reloads.finish(first.source, self.functions, self._clock.monotonic_s()):
+            for name in removed:
+                self._ports.release(name)
+            self._want(self._mailboxes.filters)
 
     def _end_unheard(self, function: FunctionProcess) -> None:
         """It began to run when it was loaded: its first rows may have come with that message."""
         function.unheard = True
         function.stop(self._clock.monotonic_s(), 0.0)
+        function.kill()
 
     def _listens(self, function: FunctionProcess, declaration: Declaration) -> str:
         """Let a function hear what it wants to; or why it must not."""
@@ -304,19 +337,32 @@ class Supervisor:
                 check_filter(declaration.topic)
             except RejectError as error:
                 return str(error)
-        changed = function.declaration != declaration
-        function.declaration = declaration
-        if declaration.topic or declaration.reads:
-            function.mailbox = self._mailboxes.open(function.name, topic=declaration.topic, reads=declaration.reads)
-            if declaration.topic and changed:
-                self._want(self._mailboxes.filters)
+        if function.declaration != declaration:
+            function.declaration = declaration
+            self._open_mailbox(function, declaration.topic, declaration.reads)
         return ""
+
+    def _open_mailbox(self, function: FunctionProcess, topic: str, reads: str) -> None:
+        old_topic, _ = self._mailboxes.get_trigger(function.name)
+        mailbox = self._mailboxes.open(function.name, topic=topic, reads=reads)
+        dropped = self._mailboxes.keep_matching(mailbox, topic, reads)
+        self.losses.add_messages(dropped, function.name, "they do not match its new trigger")
+        function.mailbox = mailbox if topic or reads else None
+        if function.mailbox is None:
+            function.lost += mailbox.missed
+        if topic != old_topic:
+            self._want(self._mailboxes.filters)
+        elif topic:
+            self.resubscribe(topic)
 
     def _ended(self, function: FunctionProcess, broken: str) -> None:
         assert function.connection is not None, "heard of it on its connection"
         self._selector.unregister(function.connection)
         stopping = function.state == "stopping"
         status = function.ended(self._clock.monotonic_s())
+        if stopping and function.loaded and not function.finished and not function.unheard:
+            log.warning("function %s was stopped before its call had finished; that call has no result", function.name)
+        self._reclaim(function)
         if not stopping:
             function.last_error = broken or function.last_error or f"ended with status {status}"
             pause_s = function.start_at_s - self._clock.monotonic_s()
@@ -325,9 +371,19 @@ class Supervisor:
             if not self._loaded_once and not function.name:
                 self._unloaded.setdefault(function.source.path, f"{name}: {function.last_error}")
 
+    def _reclaim(self, function: FunctionProcess) -> None:
+        """Keep the unprocessed messages of a process that has ended, and count what ended with it."""
+        unprocessed, lost = function.reclaim_messages()
+        if function.mailbox is not None:
+            self._mailboxes.put_back(function.mailbox, unprocessed)
+        self.losses.add_messages(lost, function.name, "its process ended during the call")
+        self.losses.add_rows(function.buffered_rows, function.name, "its process ended (this is a lower bound)")
+        function.buffered_rows = function.held_rows = 0
+
     def stop(self) -> None:
         """Ask all processes to send what they have and to end; go on with `poll` until `ended`."""
         self._stopping = True
+        self._stop_by_s = self._clock.monotonic_s() + STOP_PATIENCE_S
         for function in self.functions:
             function.stop(self._clock.monotonic_s(), STOP_PATIENCE_S)
 
@@ -345,8 +401,11 @@ class Supervisor:
 
     @property
     def ended(self) -> bool:
-        """After `stop`: whether no process is left."""
-        return all(function.process is None for function in self.functions)
+        """After `stop`: whether no process is left, and the spool has their last rows or the time for that is over."""
+        if any(function.process is not None for function in self.functions):
+            return False
+        unspooled = any(function.submitted_rows for function in (*self.functions, *self._reloads.unspooled))
+        return not unspooled or self._clock.monotonic_s() >= self._stop_by_s
 
     @property
     def deserted(self) -> bool:
@@ -354,13 +413,15 @@ class Supervisor:
         return all(function.state == "stopped" and function.process is None for function in self.functions)
 
     def tell_lost(self) -> None:
-        """Log what no spool has taken of the functions' rows; once nobody answers any more."""
+        """Count and log the rows and messages that end with the agent. Call it after the sender has stopped."""
         for token, _ in self._answers:
             token.function.submitted_rows -= token.rows
         self._answers.clear()
-        for function in self.functions:
-            if lost := function.submitted_rows + function.held_rows:
-                log.warning("%d rows of function %s were not accepted and are lost", lost, function.name)
+        for function in (*self.functions, *self._reloads.unspooled):
+            self.losses.add_rows(function.submitted_rows, function.name, "the agent stopped before the spool had room")
+        for function in (*self.functions, *self._reloads.predecessors()):
+            if function.mailbox is not None:
+                self.losses.add_messages(len(function.mailbox), function.name, "the agent stopped")
 
     def close(self) -> None:
         """Kill what still runs, and close the selector and the listening sockets."""
@@ -369,6 +430,7 @@ class Supervisor:
             if function.process is not None:
                 function.state = "stopping"
                 function.ended(self._clock.monotonic_s())
+                self._reclaim(function)
         self._selector.close()
         self._wake_receive.close()
         self._wake_send.close()
@@ -377,39 +439,21 @@ class Supervisor:
     def problem(self) -> str:
         """What troubles the first function that something troubles; nothing when all is well."""
         for function in self.functions:
-            if error := function.problem:
+            if error := self._get_problem(function):
                 return f"function {function.name or function.source.path}: {error}"
         return ""
 
-    def _http_state(self, function: FunctionProcess) -> dict[str, Any]:
-        if function.declaration is None or not function.declaration.http:
-            return {}
-        return {
-            "url": self._ports.url(function.name),
-            "requests": function.calls,
-            "errors_4xx": function.refused,
-            "errors_5xx": function.failed,
-        }
+    def _get_problem(self, function: FunctionProcess) -> str:
+        return function.problem or self._reloads.problem(function.source)
 
     def states(self) -> list[dict[str, Any]]:
         """For the status file: one entry a function."""
         return [
-            {
-                "name": function.name or function.source.path,
-                **self._http_state(function),
-                "state": WAITS if function.state == "running" and function.held_rows else function.state,
-                "version": function.version.hex(),
-                "starts": function.starts,
-                "calls": function.calls,
-                "failed": function.failed,
-                "missed": function.missed_in_all,
-                "values_left_out": function.left_out,
-                "waiting": 0 if function.mailbox is None else len(function.mailbox),
-                "trigger": function.declaration.trigger if function.declaration else "",
-                "stream": function.declaration.stream if function.declaration else "",
-                "rows": function.rows,
-                "pid": 0 if function.process is None else function.process.pid,
-                "last_error": function.problem,
-            }
+            describe_function(
+                function,
+                self._ports.url(function.name),
+                self._get_problem(function),
+                [] if function.name else self._reloads.predecessors(function.source),
+            )
             for function in self.functions
         ]

@@ -3,21 +3,22 @@
 The only module that imports waitress, and only when there is an app to serve (extra `edgewater[http]`).
 
 **Delivery**: a process that is killed loses the requests under way; new connections wait in the socket's backlog, which
-stays with the agent, and are served by the next process. On Stop the requests under way are finished (STOP_S at most).
+stays with the agent, and are served by the next process. On Stop the requests in flight are finished.
 **Bounds**: `connections_max` connections (further ones wait in the backlog of BACKLOG_MAX), THREADS requests at once, a
 head of HEAD_BYTES_MAX, a body of `body_bytes_max`, REQUEST_S to send a request, IDLE_S without a byte in either
 direction. When all threads have been busy with the same requests for STUCK_S, the process ends and is started again.
-Every refusal is JSON.
+Gateway calls have THREADS threads of their own, and may run until their timeout. Every refusal is JSON.
 """
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import logging
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +34,10 @@ HEAD_BYTES_MAX = 32 * 1024
 IDLE_S = 30.0
 REQUEST_S = 60.0
 STUCK_S = 60.0
-STOP_S = 1.5
+STOP_S = 1.0
+_FIRST_BYTE_S = 1.0
+"""While stopping, a connection that was just accepted gets this long to start its request."""
+_REPLY_MARGIN_S = 1.0
 _UPKEEP_S = 2
 _OUTPUT_BYTES_MAX = 4 * 1024 * 1024
 
@@ -86,6 +90,8 @@ class Service:
         self._thread = threading.Thread(target=self._run, name="http", daemon=True)
         self._ended = False
         self._stopping = False
+        self._call_deadlines_s: dict[int, float] = {}
+        """For each thread that runs a gateway call, the monotonic time at which the gateway stops waiting."""
 
     def start(self) -> None:
         """Begin to accept connections."""
@@ -99,22 +105,48 @@ class Service:
                 log.exception("the HTTP server ended")
         self._ended = True
 
+    @contextlib.contextmanager
+    def track_gateway_call(self, timeout_s: float) -> Iterator[None]:
+        """Mark the current thread as running a gateway call, which does not count as stuck for `timeout_s`."""
+        thread = threading.get_ident()
+        self._call_deadlines_s[thread] = time.monotonic() + timeout_s + _REPLY_MARGIN_S
+        try:
+            yield
+        finally:
+            del self._call_deadlines_s[thread]
+
     def failure(self) -> str:
         """Why this process should end and be started again; empty while all is well."""
         if self._ended and not self._stopping:
             return "the HTTP server ended"
-        began = list(self.counts.running.values())
-        if len(began) >= THREADS and time.monotonic() - max(began) > STUCK_S:
+        if is_stuck(dict(self.counts.running), dict(self._call_deadlines_s), time.monotonic()):
             return f"all {THREADS} requests under way take longer than {STUCK_S:g} s"
         return ""
 
-    def stop(self) -> None:
-        """Accept no more, and wait for the requests under way, STOP_S at most."""
-        self._stopping = True
+    def stop(self) -> bool:
+        """Stop accepting connections, and return whether the requests in flight have finished within STOP_S."""
+        self._stopping = self._server.stopping = True
         self._server.accepting = False
         end_s = time.monotonic() + STOP_S
-        while time.monotonic() < end_s and not self._server.idle:
+        while not self._server.idle:
+            if time.monotonic() >= end_s:
+                return False
             time.sleep(0.01)
+        return True
+
+
+def is_stuck(started_s: dict[int, float], deadlines_s: dict[int, float], now_s: float) -> bool:
+    """Return True if one of the two thread pools is hung and a restart would cut no long gateway call short.
+
+    `started_s` has the start of each running request by thread, and `deadlines_s` the deadlines of gateway calls.
+    """
+    direct = [start_s for thread, start_s in started_s.items() if thread not in deadlines_s]
+    gateway = [(start_s, deadlines_s[thread]) for thread, start_s in started_s.items() if thread in deadlines_s]
+    for pool in (direct, [start_s for start_s, _ in gateway]):
+        if len(pool) >= THREADS and now_s > (stuck_at_s := max(pool) + STUCK_S):
+            # Calls that started later are not awaited, or steady traffic would prevent the restart forever.
+            return all(now_s > deadline_s for start_s, deadline_s in gateway if start_s < stuck_at_s)
+    return False
 
 
 def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: int, connections_max: int) -> Any:
@@ -122,7 +154,7 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
     from waitress.adjustments import Adjustments
     from waitress.channel import HTTPChannel
     from waitress.server import TcpWSGIServer
-    from waitress.task import ErrorTask, ThreadedTaskDispatcher
+    from waitress.task import ErrorTask, ThreadedTaskDispatcher, WSGITask
 
     class JsonErrorTask(ErrorTask):  # type: ignore[misc]  # waitress has no annotations
         """Waitress' own refusals (malformed, too large ...), as JSON."""
@@ -136,11 +168,27 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
             self.content_length = len(body)
             self.write(body)
 
+    class Task(WSGITask):  # type: ignore[misc]  # waitress has no annotations
+        """Ends keep-alive while the server stops, so that the caller's next request goes to the next process."""
+
+        def build_response_header(self) -> bytes:
+            if self.channel.server.stopping:
+                self.request.headers["CONNECTION"] = "close"
+            header: bytes = super().build_response_header()
+            return header
+
     class Channel(HTTPChannel):  # type: ignore[misc]  # waitress has no annotations
         """A connection that knows since when its caller has been sending one request."""
 
         error_task_class = JsonErrorTask
+        task_class = Task
         request_began_s = 0.0
+
+        @property
+        def busy(self) -> bool:
+            """Whether a request is about to arrive, is arriving, is running or is being answered."""
+            is_new = not self.request_began_s and time.time() - self.creation_time < _FIRST_BYTE_S
+            return bool(is_new or self.request is not None or self.requests or self.total_outbufs_len)
 
         def received(self, data: bytes) -> bool:
             if self.request is None:
@@ -159,6 +207,7 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
         """Ends connections that are slow in either direction, also while an answer waits for its reader."""
 
         channel_class = Channel
+        stopping = False
 
         def maintenance(self, now: float) -> None:
             for channel in list(self.active_channels.values()):
@@ -171,7 +220,7 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
         @property
         def idle(self) -> bool:
             """Whether nothing is under way and every answer is sent."""
-            return not any(one.requests or one.total_outbufs_len for one in list(self.active_channels.values()))
+            return not any(channel.busy for channel in list(self.active_channels.values()))
 
     # One line for each request that waits for a thread would fill a device's log.
     logging.getLogger("waitress.queue").setLevel(logging.ERROR)

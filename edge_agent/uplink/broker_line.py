@@ -11,6 +11,7 @@ after ANEW_S.
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
@@ -42,6 +43,7 @@ class BrokerLine:
         self.connection: Connection | None = None
         self.usable = False
         """Whether the broker has taken the connection."""
+        self.resubscriptions: deque[str] = deque()
         self.filters: tuple[str, ...] = ()
         """Topics for functions, subscribed on every connection."""
         self._reconnect = reconnect
@@ -134,6 +136,8 @@ class BrokerLine:
             return False
         given_up = self._change(self.connection, now_s)
         if not given_up:
+            while self.resubscriptions:
+                self.connection.resubscribe(self.resubscriptions.popleft())
             self.connection.listen(self.filters)
         return given_up
 

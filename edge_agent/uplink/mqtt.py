@@ -287,6 +287,10 @@ class Connection:
         """Send with QoS 0, or not at all; from any thread."""
         self._client.publish(topic, payload)
 
+    def resubscribe(self, topic_filter: str) -> None:
+        """Make the next `listen` subscribe to this filter again."""
+        self._subscriptions.repeat(topic_filter)
+
     def listen(self, filters: tuple[str, ...]) -> None:
         """Have messages for these topic filters come; SubscriptionAnswered will be delivered for what is asked of the
         broker. After the end nothing happens."""

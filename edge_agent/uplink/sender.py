@@ -163,6 +163,11 @@ class Sender:
         self.line.filters = topic_filters
         self.wake()
 
+    def resubscribe(self, topic_filter: str) -> None:
+        """Subscribe to a filter again without leaving it, so that the broker repeats its retained messages."""
+        self.line.resubscriptions.append(topic_filter)
+        self.wake()
+
     def connect_anew(self) -> None:
         """Come to the broker with a new client certificate; the connection that there is stays until that is taken."""
         self.line.connect_anew(self._clock.monotonic_s())

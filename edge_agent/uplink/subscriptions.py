@@ -47,6 +47,11 @@ class Subscriptions:
             del self._asked[each]
         return [each for each in needed if each not in self._asked or any(self._serves(each, one) for one in new)], left
 
+    def repeat(self, topic_filter: str) -> None:
+        """Treat a wanted filter as new in the next `want`."""
+        self._wanted = tuple(wanted for wanted in self._wanted if wanted != topic_filter)
+        self._settled = False
+
     def _serves(self, topic_filter: str, wanted: str) -> bool:
         return topic_filter == wanted if self.identified else covers(topic_filter, wanted)
 

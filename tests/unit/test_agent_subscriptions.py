@@ -60,6 +60,16 @@ def test_a_later_function_gets_what_the_broker_keeps(later: str) -> None:
     assert found.want(("a/#", later)) == ([], [])
 
 
+def test_repeat_subscribes_once_more_without_unsubscribing() -> None:
+    subscriptions = Subscriptions()
+    assert subscriptions.want(("a",)) == (["a"], [])
+    subscriptions.asked("a", 1)
+    subscriptions.answered(1, "")
+    assert subscriptions.want(("a",)) == ([], [])
+    subscriptions.repeat("a")
+    assert [subscriptions.want(("a",)) for _ in range(2)] == [(["a"], []), ([], [])]
+
+
 def test_with_identifiers_each_has_its_own() -> None:
     """The broker says for which filters a message came."""
     found = Subscriptions()

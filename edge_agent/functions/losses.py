@@ -1,0 +1,30 @@
+"""Count and log the rows and messages that are lost when a function's process or the agent stops."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+
+__all__ = ["Losses"]
+
+log = logging.getLogger("edgewater.functions")
+
+
+@dataclass(slots=True)
+class Losses:
+    """Totals since the agent started. A batch for an `on_stream` function counts as one message."""
+
+    rows: int = 0
+    messages: int = 0
+
+    def add_rows(self, count: int, function: str, reason: str) -> None:
+        """Record rows that a function returned and that will never reach the spool."""
+        if count:
+            self.rows += count
+            log.warning("%d rows of function %s were not accepted and are lost: %s", count, function, reason)
+
+    def add_messages(self, count: int, function: str, reason: str) -> None:
+        """Record messages that the agent received and that a function will never process."""
+        if count:
+            self.messages += count
+            log.warning("%d messages for function %s are lost: %s", count, function, reason)
