@@ -8,6 +8,7 @@ from __future__ import annotations
 import ipaddress
 import re
 
+from edgewater.certificates.enrolment import CA_SERVICE
 from edgewater.errors import LimitError, RejectError, quoted
 from edgewater.protocol.names import check_device
 
@@ -38,6 +39,8 @@ def check_identity(name: str) -> str:
         )
     if not is_service(name):
         return check_device(name)
+    if name == CA_SERVICE:
+        raise RejectError(f"{CA_SERVICE} is reserved: devices recognize the CA service by it; choose another role")
     if _ROLE.match(name.removeprefix(SERVICE)) is None:
         raise RejectError(f"{quoted(name)} names no service; write service: and a role such as bridge, worker or mqtt")
     return name

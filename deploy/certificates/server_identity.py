@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
+from edgewater.certificates.enrolment import CA_SERVICE
 from edgewater.certificates.identity_files import CERTIFICATE, KEY, replace_file
 from edgewater.folders import make_folder
 
@@ -52,7 +53,7 @@ class ServerIdentity:
     def _make(self, trusted: Sequence[int], hosts: Sequence[str]) -> ssl.SSLContext:
         make_folder(self._folder)
         key, now_s = new_key(), int(time.time())
-        made = self._authority.signer(trusted[0]).issue("service:ca", hosts, public_key_of(key), now_s, LIFE_S)
+        made = self._authority.signer(trusted[0]).issue(CA_SERVICE, hosts, public_key_of(key), now_s, LIFE_S)
         self._due_s = made.from_s + RENEWED_AT * (made.until_s - made.from_s)
         replace_file(self._folder / KEY, key)
         replace_file(self._folder / CERTIFICATE, made.pem)

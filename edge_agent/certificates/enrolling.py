@@ -7,6 +7,9 @@
     join    the same with a line that is good for several devices; who is in already goes on
     renew   the present certificate, shown to the CA, is all that is needed; the key stays
 
+The broker and other servers have certificates of the same CA, often for the same host. So a request is sent only to a
+server whose certificate has the name `service:ca`.
+
 **Delivery**: broken off anywhere, the folder has the old client certificate or the new one, and the same call may be
 repeated. **Bounds**: ANSWER_BYTES_MAX an answer, TIMEOUT_S for each step of the network.
 """
@@ -20,10 +23,12 @@ import socket
 import ssl
 import time
 from pathlib import Path
+from typing import Any
 
 from edgewater.certificates.certificate import Holder
 from edgewater.certificates.enrolment import (
     ANSWER_BYTES_MAX,
+    CA_SERVICE,
     Enrol,
     Granted,
     Refused,
@@ -48,7 +53,7 @@ from edgewater.certificates.identity_files import (
 )
 from edgewater.certificates.joining import Joining
 from edgewater.clock import moment
-from edgewater.errors import DecodeError, RetryError, SettingsError, StopError
+from edgewater.errors import DecodeError, RetryError, SettingsError, StopError, quoted
 
 from .openssl import make_key, make_request
 
@@ -217,6 +222,9 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> Gr
     host, port = host_and_port(url)
     connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=context)
     try:
+        connection.connect()
+        if context.verify_mode != ssl.CERT_NONE:
+            _check_ca_service(connection.sock, url)
         connection.request("GET" if body is None else "POST", path, body)
         response = connection.getresponse()
         data = response.read(ANSWER_BYTES_MAX)
@@ -235,6 +243,17 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> Gr
         ) from None
     finally:
         connection.close()
+
+
+def _check_ca_service(connection: ssl.SSLSocket, url: str) -> None:
+    """Raise RetryError unless the verified certificate of the server is that of the CA service."""
+    subject: Any = (connection.getpeercert() or {}).get("subject", ())
+    names = [value for attributes in subject for key, value in attributes if key == "commonName"]
+    if names != [CA_SERVICE]:
+        raise RetryError(
+            f"the server at {url} is not the CA service: its certificate is for {quoted(', '.join(names))}, not "
+            f"{CA_SERVICE}. No request was sent; check the address, and which program listens on that port"
+        )
 
 
 def _reason(error: ssl.SSLError) -> str:

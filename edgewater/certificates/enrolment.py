@@ -27,6 +27,7 @@ from edgewater.unreadable import UNREADABLE
 
 __all__ = [
     "ANSWER_BYTES_MAX",
+    "CA_SERVICE",
     "REQUEST_BYTES_MAX",
     "SECRET_BYTES",
     "Enrol",
@@ -41,6 +42,8 @@ __all__ = [
     "host_and_port",
 ]
 
+CA_SERVICE = "service:ca"
+"""The name in the certificate of the CA service. The CA issues it to nobody else."""
 REQUEST_BYTES_MAX = 16 * 1024
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
 """The list of what was revoked is in it: about 40 bytes a certificate."""
