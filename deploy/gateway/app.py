@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from edgewater.errors import RejectError, quoted
 from edgewater.listening import is_loopback
 from edgewater.protocol.calls import BODY_BYTES_MAX, HEAD_BYTES_MAX, Call, Reply, encode, failure, json_reply
+from edgewater.protocol.http_headers import combine_headers, remove_hop_headers
 from edgewater.protocol.names import check_device, check_function
 
 from .router import Router, Wish
@@ -35,10 +36,8 @@ KEPT_MAX = 10_000
 _Message = dict[str, Any]
 _ROUTE = re.compile(r"((?:/d/([^/]+)|/site/([^/]+))?/f/([^/]+))(/.*)?")
 _TRACEPARENT = re.compile(r"00-(?!0{32})([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
-_OWN = re.compile(
-    r"(?i)connection|keep-alive|proxy-.*|te|trailer|transfer-encoding|upgrade|expect|content-length|date|edgewater-.*"
-)
-"""Headers of one hop, and ours."""
+_OWN = re.compile(r"(?i)expect|content-length|date|edgewater-.*")
+"""Headers that the gateway handles or sets itself."""
 _NAME, _VALUE = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII), re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 _CONSOLE = re.compile(r"\s*edgewater-\d")
 """Cookies know no ports: the console's come here too, and are not for devices."""
@@ -67,13 +66,13 @@ class Gateway:
         """As ASGI has it."""
         began_s = time.monotonic()
         headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in scope["headers"]]
-        traced = _TRACEPARENT.fullmatch(dict(headers).get("traceparent", ""))
+        traced = _TRACEPARENT.fullmatch(combine_headers(headers).get("traceparent", ""))
         trace = traced[1] if traced else secrets.token_hex(16)
         caller = (scope["state"]["certificate"] or "") if self._certificates else LOCAL
         route: list[tuple[str, str, float]] = []
         self._under_way += 1
         try:
-            self._check(dict(headers))
+            self._check(headers)
             if scope["path"].startswith("/calls/"):
                 wanted = scope["path"].removeprefix("/calls/"), caller
                 reply = json_reply("", [one for one in self.ended if (one["id"], one["caller"]) == wanted])
@@ -102,7 +101,10 @@ class Gateway:
         await send({"type": "http.response.start", "status": reply.status, "headers": head})
         await send({"type": "http.response.body", "body": b"" if reply.status in (204, 304) else reply.body})
 
-    def _check(self, headers: dict[str, str]) -> None:
+    def _check(self, lines: list[tuple[str, str]]) -> None:
+        if sum(name == "host" for name, _ in lines) > 1:
+            raise _RefusedError(400, "the request has more than one Host header; send exactly one")
+        headers = combine_headers(lines)
         if self._under_way > self._calls_max:
             raise _RefusedError(429, f"calls_max of {self._calls_max} calls are under way")
         # A browser reaches this machine, and shows its certificate, for the page of any site.
@@ -142,7 +144,7 @@ def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: l
     rule = rule_for(rules, caller, function, device)
     if rule is None:
         raise _RefusedError(403, f"no rule of [[calls]] lets {caller} call {function}{device and f' on {device}'}")
-    said, query = dict(headers), scope["query_string"].decode("latin-1")
+    said, query = combine_headers(headers), scope["query_string"].decode("latin-1")
     try:
         timeout_s = float(said.get("edgewater-timeout", rule.timeout_s))
     except ValueError:
@@ -155,14 +157,15 @@ def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: l
         key = said.get(rule.key.lower()) or parse_qs(query, encoding="latin-1").get(rule.key, [""])[0]
         if not key:
             raise RejectError(f"the device for {function} is chosen by a header or parameter {rule.key}; give one")
-    passed = [
-        (name, ";".join(one for one in value.split(";") if not _CONSOLE.match(one)) if name == "cookie" else value)
-        for name, value in headers
-        if not _OWN.fullmatch(name)
-    ]
+    # Lines are combined here because agents of earlier releases join cookies with commas.
+    passed = {
+        name: value for name, value in combine_headers(remove_hop_headers(headers)).items() if not _OWN.fullmatch(name)
+    }
+    if cookies := [part.strip() for part in passed.pop("cookie", "").split(";") if part and not _CONSOLE.match(part)]:
+        passed["cookie"] = "; ".join(cookies)
     call = Call(
         function, scope["method"], unquote(found[1], "latin-1"), unquote(found[5] or "/", "latin-1"), query,
-        [*passed, ("edgewater-caller", caller)], scheme=scope["scheme"],
+        [*passed.items(), ("edgewater-caller", caller)], scheme=scope["scheme"],
     )  # fmt: skip
     if len(encode(call)) > HEAD_BYTES_MAX:
         raise _RefusedError(431, f"the request's head exceeds {HEAD_BYTES_MAX} bytes")
@@ -172,7 +175,7 @@ def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: l
 def _head(reply: Reply, method: str, trace: str, device: str) -> list[tuple[bytes, bytes]]:
     """The function's headers that HTTP allows, and ours."""
     head = [
-        (name, value) for name, value in reply.headers
+        (name, value) for name, value in remove_hop_headers(reply.headers)
         if not _OWN.fullmatch(name) and not (name.lower() == "set-cookie" and _CONSOLE.match(value))
     ]  # fmt: skip
     # A page from one device must not call the others in its reader's name.

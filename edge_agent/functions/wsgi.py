@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import RejectError, quoted
+from edgewater.protocol.http_headers import combine_headers
 
 from .http_errors import App, Counts, JsonErrors, Tell, json_answer
 from .http_ports import BACKLOG_MAX
@@ -153,6 +154,7 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
     require_waitress()
     from waitress.adjustments import Adjustments
     from waitress.channel import HTTPChannel
+    from waitress.parser import HTTPRequestParser, get_header_lines
     from waitress.server import TcpWSGIServer
     from waitress.task import ErrorTask, ThreadedTaskDispatcher, WSGITask
 
@@ -168,6 +170,17 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
             self.content_length = len(body)
             self.write(body)
 
+    class Parser(HTTPRequestParser):  # type: ignore[misc]  # waitress has no annotations
+        """Joins repeated Cookie lines with semicolons. Waitress uses commas, which corrupts the cookies."""
+
+        def parse_header(self, header_plus: bytes) -> None:
+            super().parse_header(header_plus)
+            if "," in self.headers.get("COOKIE", ""):
+                lines = get_header_lines(header_plus.partition(b"\r\n")[2])
+                fields = (line.decode("latin-1").partition(":") for line in lines)
+                headers = combine_headers((name, value.strip(" \t")) for name, _, value in fields)
+                self.headers["COOKIE"] = headers["cookie"]
+
     class Task(WSGITask):  # type: ignore[misc]  # waitress has no annotations
         """Ends keep-alive while the server stops, so that the caller's next request goes to the next process."""
 
@@ -182,6 +195,7 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
 
         error_task_class = JsonErrorTask
         task_class = Task
+        parser_class = Parser
         request_began_s = 0.0
 
         @property

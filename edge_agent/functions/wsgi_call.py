@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from edgewater.protocol.calls import BODY_BYTES_MAX, Call, Reply, within_bounds
+from edgewater.protocol.http_headers import combine_headers
 
 from .http_errors import App
 
@@ -40,12 +41,12 @@ def called(app: App, call: Call) -> Reply:
 
 
 def _environ(call: Call) -> dict[str, Any]:
-    headers: dict[str, str] = {}
-    for name, value in call.headers:
+    headers = {
+        "CONTENT_TYPE" if name == "content-type" else f"HTTP_{name.upper().replace('-', '_')}": value
+        for name, value in combine_headers(call.headers).items()
         # With an underscore, a caller's header would pass for the gateway's.
-        if "_" not in name:
-            key = "CONTENT_TYPE" if name == "content-type" else f"HTTP_{name.upper().replace('-', '_')}"
-            headers[key] = f"{headers[key]}, {value}" if key in headers else value
+        if "_" not in name
+    }
     return {
         **headers, "HTTP_TRACEPARENT": f"00-{call.id[:32]}-{call.id[32:]}-01", "CONTENT_LENGTH": str(len(call.body)),
         "REQUEST_METHOD": call.method, "SCRIPT_NAME": call.prefix, "PATH_INFO": call.path, "QUERY_STRING": call.query,
