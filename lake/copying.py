@@ -1,38 +1,59 @@
-"""A copy of a lake as it is at one moment, while others write to it: to another folder, or from and to a bucket.
+"""Copy a lake as it is at one moment into a folder, while other processes write to it, and check the copy.
 
-The log's state names all that is needed, and none of it changes: a file that is removed stays for `snapshots_kept_s`.
-The copy has that state as a checkpoint and no records; what is decided and not applied yet is applied there. Earlier
-snapshots are not taken along.
+The transaction log's state names every file that is needed, and none of them changes: a removed file stays for
+`snapshots_kept_s`. The copy has that state as a checkpoint and no records. Transactions that are committed but not yet
+applied are applied in the copy when it is used. Earlier snapshots are not copied.
 
-**Delivery**: what makes the copy a lake (`lake.json`) comes last. **Bounds**: who takes longer than `snapshots_kept_s`
-may find a file gone: GoneError.
+Guarantees: `lake.json`, which makes a folder a lake, is written last. Limits: a copy that takes longer than
+`snapshots_kept_s` may find a file gone, and raises GoneError.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shutil
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Container, Iterator, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import BinaryIO, cast
 
-from edgewater.errors import RetryError
-from edgewater.file_copies import PIECE_BYTES
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from edgewater.errors import RetryError, StopError
+from edgewater.file_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
 from lake import layout
-from lake.stores.storage import Storage
+from lake.doctor.tables import looked_at, table_findings
+from lake.stores.storage import DirectoryStorage, Storage
 from lake.tables.delta_cleaning import checkpoints_in
+from lake.tables.staging import read_blob
 from lake.transaction.checkpoint import decode_checkpoint, encode_checkpoint
 from lake.transaction.coordinator import Coordinator
-from lake.transaction.log_state import LogState
-from lake.transaction.records import Decision
+from lake.transaction.log_state import LogState, Parameters
+from lake.transaction.records import Blob, Decision
 
-__all__ = ["GoneError", "Pinned"]
+__all__ = ["CopiedFiles", "EarlierCopy", "GoneError", "Pinned", "find_damage"]
+
+_CHECK_BATCH_ROWS = 8192
 
 
 class GoneError(RetryError):
-    """What was to be copied has gone: pin the lake as it is now, and begin again."""
+    """A file that was to be copied has gone. Pin the lake again and start over."""
+
+
+@dataclass(frozen=True, slots=True)
+class EarlierCopy:
+    """An earlier copy of the same lake, with the checksums that its files had when it was made, if they are known."""
+
+    folder: Path
+    checksums: Mapping[str, Checksum]
+
+
+@dataclass(slots=True)
+class CopiedFiles:
+    """The checksums of a copy's data files by path, and the paths that were written instead of linked."""
+
+    checksums: dict[str, Checksum] = field(default_factory=dict)
+    written: set[str] = field(default_factory=set)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,29 +76,35 @@ class Pinned:
         assert identity is not None, "an open lake has one"
         return coordinator.view(lambda log_state: _pinned(storage, identity, log_state))
 
-    def copy_states(self, target: Storage) -> None:
-        """Copy the jobs' states, first of all: they go when their jobs have gone on. GoneError: one has."""
-        target.make_folders()
+    def copy_states(self, target: Path) -> None:
+        """Create `target` and copy the jobs' state files. Call this first: a job deletes them when it moves on."""
+        DirectoryStorage(target).make_folders()
         for path in self._states:
             self._copy(path, target)
 
-    def copy_to(self, target: Storage, known: Path | None = None) -> tuple[int, int]:
-        """Copy all the rest; the bytes of the tables' files, and how many of them are new. `known` is an earlier copy
-        on the same disk as `target`, both in folders: files that it has are not written again, but linked."""
-        total = new = 0
+    def copy_to(self, target: Path, earlier: EarlierCopy | None, warn: Callable[[str], None]) -> CopiedFiles:
+        """Copy everything else. Data files that are intact in `earlier` become hard links to those.
+
+        Call `find_damage` afterwards to check the files that were written.
+
+        Raises:
+            StopError: a data file is damaged both in the lake and in `earlier`.
+        """
+        copied = CopiedFiles()
         for path in self._files:
-            size, linked = self._linked(path, target, known)
-            if not linked:
-                size = self._copy(path, target)
-                new += size
-            total += size
+            (target / path).parent.mkdir(exist_ok=True)
+            copied.checksums[path], is_linked = self._link_or_copy(path, target, earlier, warn)
+            if not is_linked:
+                copied.written.add(path)
         for table, version in self._versions.items():
             for path in self._delta_log(table, version):
                 self._copy(path, target)
-        if target.read(layout.checkpoint_path(self.number)) is None:
-            target.create(layout.checkpoint_path(self.number), self._checkpoint, "lake.create")
-        target.create(layout.IDENTITY, self._identity, "lake.create")
-        return total, new
+        for path, content in (layout.checkpoint_path(self.number), self._checkpoint), (layout.IDENTITY, self._identity):
+            with (target / path).open("xb") as file:
+                file.write(content)
+                file.flush()
+                os.fsync(file.fileno())
+        return copied
 
     def _delta_log(self, table: str, version: int) -> Iterator[str]:
         """The newest checkpoint of the version or before, and what came since."""
@@ -88,27 +115,128 @@ class Pinned:
             yield f"{folder}/{first:020d}.checkpoint.parquet"
         yield from (f"{folder}/{number:020d}.json" for number in layout.numbers_in(names) if first <= number <= version)
 
-    def _linked(self, path: str, target: Storage, known: Path | None) -> tuple[int, bool]:
-        """The size of the file, when it could be linked."""
-        if known is None or target.filesystem() is not None:
-            return 0, False
-        made = Path(target.location(path))
-        made.parent.mkdir(parents=True, exist_ok=True)
-        try:
-            os.link(known / path, made)
-        except OSError:
-            return 0, False  # a new file, or another disk
-        return made.stat().st_size, True
+    def _link_or_copy(
+        self, path: str, target: Path, earlier: EarlierCopy | None, warn: Callable[[str], None]
+    ) -> tuple[Checksum, bool]:
+        """Put a data file into `target`. Return its checksum, and whether it is a link to the earlier copy's file."""
+        expected = earlier.checksums.get(path) if earlier else None
+        if earlier is None or expected is None:
+            self._copy(path, target)
+            checksum = compute_checksum(target / path)
+            # An earlier copy without checksums can still share its file, if that equals the lake's.
+            is_equal = earlier is not None and _has_checksum(earlier.folder / path, checksum)
+            return checksum, earlier is not None and is_equal and _link(earlier.folder / path, target / path)
+        source = self._storage.location(path)
+        is_intact = _has_checksum(earlier.folder / path, expected)
+        if not is_intact:
+            warn(f"{earlier.folder / path} is damaged or missing; copying it from the lake again")
+        elif self._has_changed(path, expected):
+            warn(f"{source} is damaged or missing; replace it with {target.name}/{path} of the new backup")
+            if _link(earlier.folder / path, target / path):
+                return expected, True
+            copy_file(earlier.folder / path, target / path)
+            return compute_checksum(target / path), False
+        elif _link(earlier.folder / path, target / path):
+            return expected, True
+        self._copy(path, target)
+        if compute_checksum(target / path) != expected:
+            raise StopError(
+                f"{source} is damaged, and so is its copy in {earlier.folder}; replace it with the file of an older "
+                "backup that passes `edgewater backup --verify`"
+            )
+        return expected, False
 
-    def _copy(self, path: str, target: Storage) -> int:
+    def _has_changed(self, path: str, expected: Checksum) -> bool:
+        """Return True if the lake's own data file, which must never change, differs from `expected`."""
+        if self._storage.filesystem() is None:
+            return not _has_checksum(Path(self._storage.location(path)), expected)
+        # An object store checks its own content, and downloading every file for each backup would be expensive.
+        return self._storage.size(path) != expected.size
+
+    def _copy(self, path: str, target: Path) -> None:
+        filesystem, location = self._storage.filesystem(), self._storage.location(path)
+        (target / path).parent.mkdir(parents=True, exist_ok=True)
         try:
-            with _opened(self._storage, path) as source, target.open_output(path) as written:
-                shutil.copyfileobj(source, written, PIECE_BYTES)
-                size = written.tell()
-            target.sync_files([path])
+            if filesystem is None:
+                copy_file(Path(location), target / path)
+                return
+            with (
+                filesystem.open_input_stream(location.partition("://")[2]) as source,
+                open(target / path, "xb") as file,
+            ):
+                shutil.copyfileobj(source, file, PIECE_BYTES)
+                file.flush()
+                os.fsync(file.fileno())
         except FileNotFoundError:
-            raise GoneError(f"{path} went while the lake was copied; copy it again") from None
-        return size
+            raise GoneError(f"{location} is missing") from None
+
+
+def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[str]:
+    """Yield a message for each problem in a copy that `Pinned` has made. Nothing is written.
+
+    The Delta logs, file sizes and state files are compared with the transaction log. Every data file is decoded, or
+    those in `only` if it is given.
+    """
+    storage = DirectoryStorage(folder)
+    number = max(layout.numbers_in(storage.list(layout.CHECKPOINTS)), default=0)
+    try:
+        content = storage.read(layout.checkpoint_path(number))
+        if content is None:
+            raise StopError(f"the checkpoint in {layout.CHECKPOINTS} is missing")
+        state = decode_checkpoint(content, number, Parameters())
+    except StopError as error:
+        yield _without_advice(error)
+        return
+    for blob in _state_blobs(state):
+        try:
+            read_blob(storage, blob)
+        except StopError as error:
+            yield _without_advice(error)
+    yield from (finding.evidence for finding in table_findings(storage, looked_at(state), deep=False))
+    for name, table in sorted(state.tables.items()):
+        for path in (f"{layout.table_folder(name)}/{file}" for file in sorted(table.files)):
+            if (only is None or path in only) and storage.size(path) is not None:
+                try:
+                    _decode(storage.location(path))
+                except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
+                    yield f"{path} cannot be read: {' '.join(str(error).split())}"
+
+
+def _without_advice(error: StopError) -> str:
+    return str(error).partition("; ")[0]
+
+
+def _decode(location: str) -> None:
+    with pq.ParquetFile(location, page_checksum_verification=True) as file:
+        rows = sum(batch.num_rows for batch in file.iter_batches(_CHECK_BATCH_ROWS, use_threads=False))
+        if rows != file.metadata.num_rows:
+            raise pa.ArrowInvalid(f"it has {rows} of {file.metadata.num_rows} rows")
+
+
+def _has_checksum(path: Path, expected: Checksum) -> bool:
+    try:
+        return path.is_file() and path.stat().st_size == expected.size and compute_checksum(path) == expected
+    except OSError:
+        return False  # a file that cannot be read is as bad as a damaged one
+
+
+def _link(source: Path, target: Path) -> bool:
+    """Make `target` a hard link to `source`, replacing it if it exists. Return False if that is not possible."""
+    link = target.with_suffix(".link")
+    try:
+        if source.is_symlink():
+            return False
+        os.link(source, link)
+    except OSError:
+        return False  # another disk, or a file system without hard links
+    os.replace(link, target)
+    return True
+
+
+def _state_blobs(state: LogState) -> Iterator[Blob]:
+    for chain in state.chains.values():
+        blobs = chain.state.base, *chain.state.deltas, chain.outbox.content if chain.outbox else None
+        yield from (blob for blob in blobs if blob is not None)
 
 
 def _pinned(storage: Storage, identity: bytes, log_state: LogState) -> Pinned:
@@ -131,7 +259,6 @@ def _pinned(storage: Storage, identity: bytes, log_state: LogState) -> Pinned:
         state.forgotten_through = state.publications[-2].through
         del state.publications[:-1]
     files = {(name, path) for name, table in state.tables.items() for path in table.files} | waiting
-    blobs = [blob for chain in state.chains.values() for blob in (chain.state.base, *chain.state.deltas)]
     return Pinned(
         state.number,
         {key: chain.offset for key, chain in state.chains.items() if chain.topic_id},
@@ -139,17 +266,6 @@ def _pinned(storage: Storage, identity: bytes, log_state: LogState) -> Pinned:
         identity,
         encode_checkpoint(state),
         tuple(f"{layout.table_folder(name)}/{path}" for name, path in sorted(files)),
-        tuple(blob.path for blob in blobs if blob is not None and blob.path),
+        tuple(sorted({blob.path for blob in _state_blobs(state) if blob.path})),
         versions,
     )
-
-
-@contextlib.contextmanager
-def _opened(storage: Storage, path: str) -> Iterator[BinaryIO]:
-    filesystem, location = storage.filesystem(), storage.location(path)
-    if filesystem is None:
-        with open(location, "rb") as file:
-            yield file
-        return
-    with filesystem.open_input_stream(location.partition("://")[2]) as stream:
-        yield cast("BinaryIO", stream)

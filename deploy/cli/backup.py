@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import shutil
 import sys
 import time
 from pathlib import Path
 
 from deploy.stack.directory import DIRECTORY_DEFAULT
+from edgewater.cli.cli_errors import printable
+from edgewater.errors import StopError
 
 __all__ = ["add_backup_command", "add_restore_command"]
 
@@ -16,6 +17,7 @@ _BACKUP_EXAMPLES = """\
 examples:
   edgewater backup /mnt/usb
   edgewater backup /mnt/usb --dir site-7 --keep 7        (each night, by cron)
+  edgewater backup --verify /mnt/usb/edgewater-20260301T020000Z
 """
 _RESTORE_EXAMPLES = """\
 examples:
@@ -28,24 +30,28 @@ def add_backup_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater backup` to its parser."""
     parser.description = (
         "Copies the stack's folder into a new one in FOLDER, consistently, while `edgewater up` runs: tables, rows on "
-        "their way, devices' buffers, certificates, ports. Files of the tables that the last copy there has are linked "
-        "and take no room again."
+        "their way, devices' buffers, certificates, ports. A manifest records the size and checksum of every file. "
+        "Table files that are intact in the previous backup are hard-linked and take no additional space."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _BACKUP_EXAMPLES
-    parser.add_argument("folder", type=Path, metavar="FOLDER", help="where copies are; best on another disk")
+    action = parser.add_mutually_exclusive_group(required=True)
+    action.add_argument("folder", type=Path, nargs="?", metavar="FOLDER", help="where copies are; best on another disk")
+    action.add_argument("--verify", type=Path, metavar="COPY", help="check every file of this backup; make no new one")
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
     )
-    parser.add_argument("--keep", type=_count, metavar="N", help="afterwards delete all but the newest N copies there")
+    parser.add_argument(
+        "--keep", type=_count, metavar="N", help="afterwards delete all but the newest N backups of this stack"
+    )
     parser.set_defaults(run=_back_up)
 
 
 def add_restore_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater restore` to its parser."""
     parser.description = (
-        "Makes a stack's folder out of a copy, which stays as it is; `edgewater up` then goes on from there. An older "
-        "version takes the copies that it made itself."
+        "Verifies a backup, then makes a stack's directory from it; `edgewater up` continues from there. The backup is "
+        "not changed. Backups of older releases can be restored, but not those of newer ones."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _RESTORE_EXAMPLES
@@ -54,7 +60,7 @@ def add_restore_command(parser: argparse.ArgumentParser) -> None:
         "--dir",
         type=Path,
         default=DIRECTORY_DEFAULT,
-        help="the stack's directory, not there yet (default: %(default)s)",
+        help="the stack's directory, new or empty (default: %(default)s)",
     )
     parser.add_argument("--lake", default="", metavar="URL", help="put the tables into this bucket (s3://bucket/lake)")
     parser.set_defaults(run=_restore)
@@ -66,30 +72,68 @@ def _count(text: str) -> int:
     return int(text)
 
 
+def _warn(text: str) -> None:
+    print(printable(text), file=sys.stderr)
+
+
 def _back_up(arguments: argparse.Namespace) -> int:
-    from deploy.stack.backup import back_up, backups_in
+    from deploy.stack.backup import back_up, delete_older_backups
+    from deploy.stack.directory import check_not_restoring
     from deploy.stack.status_files import lake_of, look
 
+    if arguments.verify:
+        return _verify(arguments)
     began_s = time.monotonic()
+    check_not_restoring(arguments.dir)
     lake = lake_of(arguments.dir, look(arguments.dir, dict))
-    made = back_up(arguments.dir, lake, arguments.folder, lambda text: print(text, file=sys.stderr))
+    made = back_up(arguments.dir, lake, arguments.folder, _warn)
     print(
         f"{made.path}: the tables as of transaction {made.transaction}, {made.table_bytes / 1e6:,.1f} MB, of which "
         f"{made.new_bytes / 1e6:,.1f} MB are new; {time.monotonic() - began_s:.1f} s"
     )
-    for old in backups_in(arguments.folder)[: -arguments.keep] if arguments.keep else []:
-        shutil.rmtree(old)
-        print(f"deleted {old}")
+    if arguments.keep:
+        for path in delete_older_backups(made, arguments.keep, _warn):
+            print(f"deleted {path}")
     return 0
 
 
-def _restore(arguments: argparse.Namespace) -> int:
-    from deploy.stack.backup import restore
+def _verify(arguments: argparse.Namespace) -> int:
+    from deploy.stack.backup_manifest import verify_backup
 
-    transaction = restore(arguments.backup, arguments.dir, arguments.lake)
+    if arguments.keep:
+        raise StopError("--verify deletes nothing; leave out --keep")
+    _reject_folder_of_backups(arguments.verify)
+    verified = verify_backup(arguments.verify)
+    for note in verified.notes:
+        _warn(note)
+    files = verified.manifest.files
     print(
-        f"{arguments.dir}: the tables as of transaction {transaction}; start it with the command that you used before"
+        f"{arguments.verify}: no damage found in {len(files):,} files, "
+        f"{sum(entry.size for entry in files.values()) / 1e6:,.1f} MB; "
+        f"the tables as of transaction {verified.manifest.transaction}"
+    )
+    return 0
+
+
+def _reject_folder_of_backups(path: Path) -> None:
+    from deploy.stack.backup_folder import backups_in, is_backup
+
+    if path.is_dir() and not is_backup(path) and (backups := backups_in(path)):
+        raise StopError(f"{path} is a folder of backups, so name one of them; the newest in it is {backups[-1]}")
+
+
+def _restore(arguments: argparse.Namespace) -> int:
+    from deploy.stack.restore import restore
+    from lake.stores.address import is_url
+
+    _reject_folder_of_backups(arguments.backup)
+    manifest = restore(arguments.backup, arguments.dir, arguments.lake, _warn)
+    print(
+        f"{arguments.dir}: the tables as of transaction {manifest.transaction}; "
+        "start it with the command that you used before"
     )
     if arguments.lake:
         print(f'the tables are at {arguments.lake}: name it in the settings, [worker] lake = "{arguments.lake}"')
+    elif is_url(manifest.lake):
+        print(f"the tables are now in {arguments.dir / 'lake'}: remove [worker] lake from the settings")
     return 0

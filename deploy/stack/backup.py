@@ -1,18 +1,16 @@
-"""Copies of a stack's folder, made while it runs, and the way back.
+"""Back up a stack's directory while it runs, and delete its older backups.
 
-A copy is a folder like the stack's own. The parts are copied in the order in which rows go, so that what one has let go
-of, the next has: the devices' spools, then the log, then the tables. The tables are those of the moment before the log
-was copied; so the worker goes on where it finds its place in the log, and rows that were in neither come from the
-spools. The tables' files are links to those of the last copy beside it where they have not changed.
+A backup is a folder like the stack's own, plus a manifest. The parts are copied in the order in which rows flow, so
+that a row which has left one part is in the next: the devices' spools, then the message log, then the tables. The
+tables are those of the moment before the log was copied, so the worker finds its position in the log, and rows that
+are in neither come from the spools.
 
-**Delivery**: a copy has its name once it is whole and on the disk. **Bounds**: TRIES times a log that was trimmed
-meanwhile; half a copy that a killed process has left goes with the next one, a day later.
+Guarantees: a backup gets its name only when it is complete, checked and synced. The tables' data files are hard links
+to those of the previous backup where these still match their checksums.
 """
 
 from __future__ import annotations
 
-import json
-import os
 import shutil
 import sqlite3
 import time
@@ -20,155 +18,209 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any
 
 from edgewater.errors import RetryError, StopError
 from edgewater.file_copies import copy_database, copy_file, is_database
-from edgewater.folders import sync_folder
-from lake.commits import open_commits, storage_of
-from lake.copying import GoneError
+from edgewater.folders import make_folder, sync_folder
+from lake.commits import open_commits
+from lake.copying import CopiedFiles, EarlierCopy, GoneError, find_damage
 from stream_jobs.log.copying import copy_log
 
-__all__ = ["MANIFEST", "Made", "back_up", "backups_in", "restore"]
+from .backup_folder import StackIdentity, delete_backup, is_backup, publish_backup, read_backups, working_folder
+from .backup_manifest import (
+    FORMAT,
+    MANIFEST,
+    VERSION,
+    Manifest,
+    format_problems,
+    list_contents,
+    read_manifest,
+    write_manifest,
+)
 
-MANIFEST = "backup.json"
-FORMAT, VERSION = "edgewater-backup", 1
+__all__ = ["NewBackup", "back_up", "delete_older_backups"]
+
 TRIES = 5
-_PREFIX, _PARTIAL = "edgewater-", ".partial"
-_LEFT_OUT = frozenset({"lake", "log", "run", "uploads", "up.lock"})
-_OF_SQLITE = ("-wal", "-shm", "-journal")
-_ABANDONED_S = 86_400.0
+_LEFT_OUT = frozenset({"lake", "log", "run", "uploads", "up.lock", "lost+found", MANIFEST})
+_SQLITE_SUFFIXES = frozenset({"wal", "shm", "journal"})
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
-    """A copy: the lake's transaction, the bytes of its tables, and those that were not linked."""
+class NewBackup:
+    """A finished backup. `new_bytes` is the part of `table_bytes` that was written instead of linked."""
 
     path: Path
+    stack: StackIdentity
+    sequence: int
     transaction: int
     table_bytes: int
     new_bytes: int
 
 
-def backups_in(folder: Path) -> list[Path]:
-    """The copies in `folder`, the oldest first."""
-    return sorted(path for path in folder.glob(f"{_PREFIX}*") if (path / MANIFEST).is_file())
+def back_up(directory: Path, lake: str, folder: Path, warn: Callable[[str], None]) -> NewBackup:
+    """Copy the stack in `directory`, whose tables are at `lake`, into a new folder in `folder`.
 
-
-def back_up(directory: Path, lake: str | Path, folder: Path, told: Callable[[str], None]) -> Made:
-    """Copy the stack in `directory`, whose tables are at `lake`, into a new folder in `folder`."""
-    folder.mkdir(parents=True, exist_ok=True)
-    _forget_abandoned(folder)
-    earlier = backups_in(folder)
-    path = folder / f"{_PREFIX}{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
-    if path.exists():
-        raise RetryError(f"{path} is there already; try again in a second")
-    partial = path.with_name(path.name + _PARTIAL)
-    partial.mkdir(mode=0o700)  # it has private keys
+    Raises:
+        StopError: a file of the stack is damaged, or the backup cannot be written. No backup is left behind.
+    """
+    for managed in (directory / "log", Path(lake)):
+        if folder.resolve().is_relative_to(managed.resolve()):
+            raise StopError(f"backups cannot be stored inside {managed}; choose another folder, best on another disk")
+    stack = StackIdentity.load(directory, lake)
+    if (directory / "run" / "log.log").exists() and not (directory / "log").is_dir():
+        warn(f"the message log is not in {directory}, so the backup lacks rows that have not reached the tables yet")
     try:
-        for source in _own_files(directory):
-            _copy(source, partial / source.relative_to(directory))
-        known = earlier[-1] / "lake" if earlier else None
-        transaction, total, new = _copy_tables_and_log(directory, lake, partial, known, told)
-        facts = {
-            "format": FORMAT, "version": VERSION, "edgewater": version("edgewater"), "at": time.time(),
-            "transaction": transaction, "lake": str(lake),
-        }  # fmt: skip
-        (partial / MANIFEST).write_text(json.dumps(facts, indent=2) + "\n", "utf-8")
-        os.sync()
-        partial.rename(path)
-        sync_folder(folder)
+        make_folder(folder)
+        with working_folder(folder, stack) as partial:
+            return _write_backup(stack, partial, folder, warn)
     except (OSError, sqlite3.Error) as error:
-        shutil.rmtree(partial, ignore_errors=True)
-        raise StopError(f"{path} could not be made: {error}") from error
-    except BaseException:
-        shutil.rmtree(partial, ignore_errors=True)
-        raise
-    return Made(path, transaction, total, new)
+        raise StopError(f"no backup was made in {folder}: {error}; fix that and run the backup again") from error
 
 
-def _own_files(directory: Path) -> Iterator[Path]:
-    """All but what is copied otherwise, or of use to the running stack alone."""
-    yield from directory.glob("run/*.kept")
-    for top in sorted(directory.iterdir()):
-        if top.name not in _LEFT_OUT:
-            yield from (path for path in (top, *top.rglob("*")) if path.is_file())
+def _write_backup(stack: StackIdentity, partial: Path, folder: Path, warn: Callable[[str], None]) -> NewBackup:
+    started_at = time.time()
+    sequence, earlier = _find_previous(folder, stack)
+    _copy_own_files(stack.directory, partial)
+    transaction, copied = _copy_tables_and_log(stack, partial, earlier, warn)
+    folders, files = list_contents(partial, {f"lake/{path}": checksum for path, checksum in copied.checksums.items()})
+    for path in folders:
+        sync_folder(partial / path)
+        if (stack.directory / path).is_dir():
+            folders[path] = (stack.directory / path).stat().st_mode & 0o777
+    manifest = Manifest(
+        format=FORMAT, version=VERSION, edgewater=version("edgewater"), at=started_at, transaction=transaction,
+        lake=stack.lake, lake_id=stack.lake_id, stack_id=stack.stack_id, host=stack.host,
+        directory=str(stack.directory), sequence=sequence, folders=folders, files=files,
+    )  # fmt: skip
+    write_manifest(partial, manifest)
+    sync_folder(partial)
+    table_bytes = sum(checksum.size for checksum in copied.checksums.values())
+    new_bytes = sum(copied.checksums[path].size for path in copied.written)
+    return NewBackup(publish_backup(partial, folder, started_at), stack, sequence, transaction, table_bytes, new_bytes)
 
 
-def _copy(source: Path, target: Path) -> None:
-    if source.name.endswith(_OF_SQLITE):
-        return  # in the copy of their database
-    target.parent.mkdir(parents=True, exist_ok=True)
-    (copy_database if is_database(source) else copy_file)(source, target)
-    shutil.copymode(source, target)
+def _find_previous(folder: Path, stack: StackIdentity) -> tuple[int, EarlierCopy | None]:
+    """Return the new backup's sequence number, and the backup to link files from."""
+    sequence, candidates = 1, []
+    for backup in read_backups(folder):
+        if backup.manifest and backup.manifest.lake_id == stack.lake_id:
+            sequence = backup.manifest.sequence + 1
+            candidates.append((stack.owns(backup.manifest), sequence, backup.path))
+    if not candidates:
+        return sequence, None
+    *_, previous = max(candidates)
+    files = read_manifest(previous).files
+    checksums = {path.removeprefix("lake/"): files[path].checksum for path in files if path.startswith("lake/")}
+    return sequence, EarlierCopy(previous / "lake", checksums)
+
+
+def _copy_own_files(directory: Path, target: Path) -> None:
+    """Copy everything but the tables, the log, backups, and files that only the running stack needs."""
+    tops = [
+        *directory.glob("run/*.kept"),
+        *(path for path in sorted(directory.iterdir()) if path.name not in _LEFT_OUT),
+    ]
+    for source in (file for top in tops for file in _list_files(top, (directory,))):
+        copy = target / source.relative_to(directory)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            _copy_own_file(source, copy)
+        except FileNotFoundError:
+            if source.exists():  # otherwise it was a temporary file of the running stack
+                raise
+
+
+def _list_files(path: Path, parents: tuple[Path, ...]) -> Iterator[Path]:
+    """Yield the files at or below `path`. Symbolic links are followed, unless they lead back to one of `parents`."""
+    if path.is_file():
+        yield path
+    elif path.is_dir() and path.name != "lost+found" and not is_backup(path):
+        real = path.resolve()
+        if not any(parent.is_relative_to(real) for parent in parents):
+            for child in sorted(path.iterdir()):
+                yield from _list_files(child, (*parents, real))
+
+
+def _copy_own_file(source: Path, target: Path) -> None:
+    database, _, suffix = source.name.rpartition("-")
+    if suffix in _SQLITE_SUFFIXES and source.with_name(database or source.name).is_file():
+        return  # its content is in the copy of its database
+    if source.suffix == ".sqlite":
+        copy_database(source, target)
+    elif not is_database(source):
+        copy_file(source, target)
+    else:
+        try:
+            copy_database(source, target)
+        except sqlite3.DatabaseError:
+            # Not a database that the stack uses: for instance, a damaged spool that a user has renamed.
+            target.unlink()
+            copy_file(source, target)
 
 
 def _copy_tables_and_log(
-    directory: Path, lake: str | Path, target: Path, known: Path | None, told: Callable[[str], None]
-) -> tuple[int, int, int]:
-    """The lake's transaction, the bytes of its tables' files, and how many are new."""
+    stack: StackIdentity, target: Path, earlier: EarlierCopy | None, warn: Callable[[str], None]
+) -> tuple[int, CopiedFiles]:
+    """Return the number of the lake's last transaction, and its data files."""
+    log, last_missing = stack.directory / "log", ""
     for _ in range(TRIES):
-        with open_commits(lake) as commits:
-            try:
-                pinned = commits.pinned()
-                storage = storage_of(target / "lake")
-                pinned.copy_states(storage)
-                starts = copy_log(directory / "log", target / "log") if (directory / "log").is_dir() else {}
-                if any(offset < starts.get(partition, 0) for (_, partition), offset in pinned.offsets.items()):
-                    raise GoneError("the log was trimmed while it was copied")
-                return pinned.number, *pinned.copy_to(storage, known)
-            except GoneError as error:
-                told(f"{error}; copying again")
-                for name in ("lake", "log"):
-                    shutil.rmtree(target / name, ignore_errors=True)
-    raise RetryError(f"{directory} changes faster than it can be copied; try again when less comes in")
+        for name in ("lake", "log"):
+            shutil.rmtree(target / name, ignore_errors=True)
+        with open_commits(stack.lake) as commits:
+            pinned = commits.pinned()
+        try:
+            pinned.copy_states(target / "lake")
+            starts = copy_log(log, target / "log") if log.is_dir() else {}
+            if any(offset < starts.get(partition, 0) for (_, partition), offset in pinned.offsets.items()):
+                warn("the message log was trimmed while it was copied; copying again")
+                continue
+            copied = pinned.copy_to(target / "lake", earlier, warn)
+        except GoneError as error:
+            # Maintenance deletes only files that the lake no longer lists, so the same one cannot go twice.
+            if str(error) == last_missing:
+                raise _damaged_lake_error(stack, [last_missing]) from None
+            last_missing = str(error)
+            warn(f"{error}; copying again")
+            continue
+        if problems := list(find_damage(target / "lake", copied.written)):
+            raise _damaged_lake_error(stack, problems)
+        return pinned.number, copied
+    raise RetryError(f"{stack.directory} changes faster than it can be copied; try again when less data is arriving")
 
 
-def _forget_abandoned(folder: Path) -> None:
-    for path in folder.glob(f"{_PREFIX}*{_PARTIAL}"):
-        if path.stat().st_mtime < time.time() - _ABANDONED_S:
-            shutil.rmtree(path, ignore_errors=True)
+def _damaged_lake_error(stack: StackIdentity, problems: list[str]) -> StopError:
+    return StopError(
+        f"no backup was made, because the lake {stack.lake} is damaged; `edgewater lake doctor --deep` says how to "
+        f"repair it\n{format_problems(problems)}"
+    )
 
 
-def restore(backup: Path, directory: Path, lake: str = "") -> int:
-    """Make `directory` what `backup` is a copy of, with the tables at `lake` (a URL; empty: in the directory); the
-    transaction of the tables. StopError: something is there, or `backup` is none."""
-    facts = _facts(backup)
-    if directory.exists() and any(directory.iterdir()):
-        raise StopError(f"{directory} is not empty; move it away first, or name another with --dir")
-    partial = directory.with_name(directory.name + _PARTIAL)
-    shutil.rmtree(partial, ignore_errors=True)
-    try:
-        if lake:
-            with open_commits(backup / "lake") as commits:
-                pinned, storage = commits.pinned(), storage_of(lake)
-                pinned.copy_states(storage)
-                pinned.copy_to(storage)
-        shutil.copytree(backup, partial, ignore=lambda at, _: _not_restored(Path(at) == backup, bool(lake)))
-        partial.chmod(0o755)  # as `up` makes it
-        os.sync()
-        if directory.exists():
-            directory.rmdir()
-        partial.rename(directory)
-        sync_folder(directory.absolute().parent)
-    except BaseException:
-        shutil.rmtree(partial, ignore_errors=True)
-        raise
-    return int(facts["transaction"])
-
-
-def _not_restored(at_top: bool, lake_elsewhere: bool) -> set[str]:
-    return {MANIFEST, *(["lake"] if lake_elsewhere else [])} if at_top else set()
-
-
-def _facts(backup: Path) -> dict[str, Any]:
-    try:
-        facts: dict[str, Any] = json.loads((backup / MANIFEST).read_text("utf-8"))
-    except (OSError, ValueError):
-        near = backups_in(backup) if backup.is_dir() else []
-        raise StopError(
-            f"{backup} is no backup" + (f"; the newest in it is {near[-1]}" if near else f": it has no {MANIFEST}")
-        ) from None
-    if facts.get("format") != FORMAT or facts.get("version") != VERSION:
-        raise StopError(f"{backup} was made by Edgewater {facts.get('edgewater')}; upgrade, then restore it")
-    return facts
+def delete_older_backups(new: NewBackup, keep: int, warn: Callable[[str], None]) -> Iterator[Path]:
+    """Delete all but the newest `keep` backups of the stack, counting `new`, and yield each deleted path."""
+    older: list[Path] = []
+    relatives: list[Path] = []
+    candidates = []
+    for backup in read_backups(new.path.parent):
+        if backup.manifest is None:
+            warn(f"kept {backup.path}: its manifest cannot be read, so it may belong to another stack")
+        elif backup.manifest.lake_id == new.stack.lake_id and backup.manifest.sequence < new.sequence:
+            candidates.append((backup.path, backup.manifest))
+    # A stack that has made a backup since this one's first was not replaced by it, even if host name and path agree.
+    ids = [manifest.stack_id for _, manifest in candidates]
+    own_id = new.stack.stack_id
+    in_use = set(ids[ids.index(own_id) :]) - {own_id, ""} if own_id and own_id in ids else set()
+    for path, manifest in candidates:
+        (older if new.stack.owns(manifest) and manifest.stack_id not in in_use else relatives).append(path)
+    if relatives:
+        warn(
+            f"kept {len(relatives)} more, up to {relatives[-1]}: they hold the same lake, but were made from another "
+            "directory or machine; delete them by hand if that stack is no longer in use"
+        )
+    for path in older[: max(0, len(older) - keep + 1)]:
+        try:
+            delete_backup(path, new.stack)
+        except FileNotFoundError:
+            continue  # another backup has deleted it meanwhile
+        except OSError as error:
+            raise StopError(f"{new.path} was made, but {path} could not be deleted: {error}") from error
+        yield path

@@ -28,8 +28,10 @@ from .status_values import DEVICES
 
 __all__ = [
     "DIRECTORY_DEFAULT",
+    "RESTORING",
     "DirectoryLock",
     "any_free_ports",
+    "check_not_restoring",
     "choose_port",
     "forget_earlier",
     "holder",
@@ -37,6 +39,8 @@ __all__ = [
 ]
 
 DIRECTORY_DEFAULT = Path("edgewater-data")
+RESTORING = "restore.partial"
+"""The folder that a stack's directory contains from the start of `edgewater restore` until it has finished."""
 LEFTOVER_TIMEOUT_S = 30.0
 _FRESH_S = 60.0
 _PORT_MAX = 65_535
@@ -49,7 +53,9 @@ _TRIES = 50
 class DirectoryLock:
     """Holds `directory` for this process, with its ports; StopError when another has it."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, for_restore: bool = False) -> None:
+        if not for_restore:
+            check_not_restoring(directory)
         self._ports_path = directory / "ports.json"
         path = directory / "up.lock"
         try:
@@ -93,6 +99,15 @@ class DirectoryLock:
         temporary = self._ports_path.with_suffix(".tmp")
         temporary.write_text(json.dumps(ports, indent=2) + "\n", "utf-8")
         os.replace(temporary, self._ports_path)
+
+
+def check_not_restoring(directory: Path) -> None:
+    """Raise StopError if `directory` holds an unfinished restore."""
+    if os.path.exists(directory / RESTORING):
+        raise StopError(
+            f"a restore into {directory} has not finished; wait for it, or run `edgewater restore` again if it was "
+            "interrupted"
+        )
 
 
 def holder(directory: Path) -> int | None:

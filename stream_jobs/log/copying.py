@@ -17,8 +17,9 @@ from edgewater.errors import RetryError
 from edgewater.file_copies import copy_database, copy_file
 from edgewater.protocol.topics import LOG_BATCHES
 
-__all__ = ["copy_log"]
+__all__ = ["DATABASES", "copy_log"]
 
+DATABASES = ("offsets.sqlite", "catalog.sqlite")
 TRIES = 10
 _SEGMENT = re.compile(r"(\d{20})(?:\.\d+)?\.log")
 
@@ -33,7 +34,7 @@ def copy_log(source: Path, target: Path) -> dict[int, int]:
         if topic == LOG_BATCHES:
             starts[int(partition)] = first
     # After the segments: what it says of producers and starts is never older than they are.
-    for name in ("offsets.sqlite", "catalog.sqlite"):
+    for name in DATABASES:
         copy_database(source / name, target / name)
     with closing(sqlite3.connect(target / "catalog.sqlite")) as catalog:
         for partition, start in catalog.execute(

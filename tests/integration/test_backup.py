@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import random
-import sqlite3
 import subprocess
 from pathlib import Path
 
 import pytest
 
 import lake
-from deploy.stack.backup import backups_in
+from deploy.stack.backup_folder import backups_in
 from deploy.stack.verify import Comparison, compare
 from edgewater.status import StatusFile
 from lake.commits import open_commits
@@ -62,6 +61,8 @@ def test_a_copy_of_a_busy_stack_goes_on_where_it_was(tmp_path: Path, monkeypatch
     assert kept
     assert all(path.stat().st_nlink == 2 for path in kept)
 
+    run(edgewater("backup", "--verify", first), check=True)
+
     again = tmp_path / "again"
     run(edgewater("restore", second, "--dir", again), check=True)
     with open_commits(again / "lake") as commits:
@@ -79,39 +80,8 @@ def test_a_copy_of_a_busy_stack_goes_on_where_it_was(tmp_path: Path, monkeypatch
     assert (found.missing, found.doubled) == (0, 0), found
 
 
-def test_old_copies_go_and_nothing_is_overwritten(tmp_path: Path) -> None:
-    """`--keep` deletes the oldest; a folder with something in it is refused; so is what is no copy."""
-    directory, copies = tmp_path / "data", tmp_path / "copies"
-    (directory / "run").mkdir(parents=True)
-    (directory / "ca").mkdir()
-    with sqlite3.connect(directory / "ca" / "ca.sqlite") as database:
-        database.execute("CREATE TABLE t (x)")
-        database.execute("INSERT INTO t VALUES (7)")
-    with lake.open(directory / "lake", create=True) as here, here.transaction() as transaction:
-        transaction.append("readings", readings(10))
-    for day in (1, 2):
-        done = copies / f"edgewater-2020010{day}T000000Z"
-        done.mkdir(parents=True)
-        (done / "backup.json").write_text("{}")
-    made = run(edgewater("backup", copies, "--dir", directory, "--keep", "2"), check=True)
-    assert "edgewater-20200101T000000Z" in made.stdout
-    assert len(backups_in(copies)) == 2
-    assert backups_in(copies)[0].name == "edgewater-20200102T000000Z"
-
-    refused = run(edgewater("restore", copies, "--dir", tmp_path / "new"))
-    assert refused.returncode == 1
-    assert f"the newest in it is {backups_in(copies)[-1]}" in refused.stderr
-    refused = run(edgewater("restore", backups_in(copies)[-1], "--dir", directory))
-    assert refused.returncode == 1
-    assert "not empty" in refused.stderr
-    run(edgewater("restore", backups_in(copies)[-1], "--dir", tmp_path / "new"), check=True)
-    assert landed_rows(tmp_path / "new" / "lake") == 10
-    with sqlite3.connect(tmp_path / "new" / "ca" / "ca.sqlite") as database:
-        assert database.execute("SELECT x FROM t").fetchall() == [(7,)]
-
-
 def test_a_full_disk_leaves_no_half_copy(tmp_path: Path) -> None:
-    """It says so, and nothing is left that looks like a copy."""
+    """Neither a backup nor a restore leaves anything. With enough space, the mount point can be restored into."""
     requires("small-disk")
     with lake.open(tmp_path / "data" / "lake", create=True) as here, here.transaction() as transaction:
         transaction.append("readings", readings(100_000, values=[random.random() for _ in range(100_000)]))
@@ -124,6 +94,16 @@ def test_a_full_disk_leaves_no_half_copy(tmp_path: Path) -> None:
         assert refused.returncode == 1
         assert "No space left on device" in refused.stderr
         assert list(disk.iterdir()) == []
+
+        run(edgewater("backup", tmp_path / "copies", "--dir", tmp_path / "data"), check=True)
+        refused = run(edgewater("restore", *backups_in(tmp_path / "copies"), "--dir", disk))
+        assert refused.returncode == 1
+        assert "No space left on device" in refused.stderr
+        assert list(disk.iterdir()) == []
+
+        subprocess.run(["mount", "-o", "remount,size=16m", disk], check=True)
+        run(edgewater("restore", *backups_in(tmp_path / "copies"), "--dir", disk), check=True)
+        assert landed_rows(disk / "lake") == 100_000
     finally:
         subprocess.run(["umount", "--lazy", disk], check=True)
 
@@ -144,3 +124,10 @@ def test_tables_in_a_bucket(tmp_path: Path, moto: Moto, monkeypatch: pytest.Monk
     run(edgewater("restore", copy, "--dir", tmp_path / "new", "--lake", "s3://there/lake"), check=True)
     assert not (tmp_path / "new" / "lake").exists()
     assert landed_rows("s3://there/lake") == 10
+    refused = run(edgewater("restore", copy, "--dir", tmp_path / "other", "--lake", "s3://there/lake"))
+    assert refused.returncode == 1
+    assert "there is already a lake at s3://there/lake" in refused.stderr
+    assert not (tmp_path / "other").exists()
+    second = run(edgewater("backup", tmp_path / "copies", "--dir", directory, "--keep", "1"), check=True)
+    assert f"deleted {copy}" in second.stdout
+    assert second.stderr == ""
