@@ -12,7 +12,7 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from edgewater.limits import BATCH_BYTES_MAX, MIB
+from edgewater.limits import MIB
 from tests.faults.chain import Chain
 from tests.kit.chaos_disk import filled
 from tests.kit.services import EmbeddedLog, Services
@@ -64,14 +64,8 @@ class Peaks:
         return f"{rest}, agents {min(agents):.0f} to {max(agents):.0f}; {buffer}"
 
     def over(self) -> list[str]:
-        """Who is above the bound."""
-        # One message more may come when the buffer is full.
-        buffer = (
-            [f"the worker's buffer: {self.buffer_bytes} bytes, at most {BUFFER_BYTES_MAX} and a message were expected"]
-            if self.buffer_bytes > BUFFER_BYTES_MAX + BATCH_BYTES_MAX
-            else []
-        )
-        return buffer + [
+        """Name the processes whose memory is above their bound."""
+        return [
             f"{name}: {size:.0f} MiB, at most {BOUNDS_MIB.get(name, BOUNDS_MIB['agent'])} were expected"
             for name, size in self.mib.items()
             if size > BOUNDS_MIB.get(name, BOUNDS_MIB["agent"])

@@ -17,7 +17,8 @@ from pathlib import Path
 import pytest
 
 import lake
-from tests.faults.back_pressure import LAKE_DISK, OPTIONS, stand_still
+from edgewater.limits import BATCH_BYTES_MAX
+from tests.faults.back_pressure import BUFFER_BYTES_MAX, LAKE_DISK, OPTIONS, Peaks, stand_still
 from tests.faults.chain import Chain, running_chain
 from tests.faults.chaos import Chaos, chaos_chain, clock_jumps
 from tests.kit.chaos_checker import JOB, end_violations, log_facts
@@ -91,9 +92,9 @@ def _settled(chain: Chain, services: Services) -> bool:
         return all(here._commits.chain(JOB, number).offset >= end for number, end in facts.ends.items())
 
 
-def back_pressure(services: Services, directory: Path, for_s: float) -> str:
+def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[str, Peaks]:
     """Under load the lake refuses writes for so long, and the embedded log is stopped for half of that; then all lands.
-    The figures; AssertionError where a process grew beyond its bound."""
+    Return the figures as text, and the peaks of memory."""
     requires("small-disk")
     with (
         small_disk(directory / "lake", LAKE_DISK),
@@ -106,12 +107,13 @@ def back_pressure(services: Services, directory: Path, for_s: float) -> str:
         assert comparison.equal, comparison
         assert not (unstored := chain.unstored()), unstored
     assert waiting > 100, "the devices did not wait: no pressure"
-    assert not peaks.over(), peaks.over()
-    return (
+    assert peaks.buffer_bytes <= BUFFER_BYTES_MAX + BATCH_BYTES_MAX, "one message more may come to a full buffer"
+    figures = (
         f"{services.kind}: lake refused writes for {for_s:g} s under load, the log stood still for half of it: "
         f"{waiting} batches waited in spools; peak PSS in MiB: {peaks}; {comparison.accepted} rows accepted, "
         f"{comparison.landed_once} landed once"
     )
+    return figures, peaks
 
 
 def main(arguments: list[str]) -> int:
@@ -131,7 +133,9 @@ def main(arguments: list[str]) -> int:
         # Ten minutes in a run of half an hour; the log that can be stopped as a process is the embedded one.
         with embedded_services(Path(directory) / "standing") as services:
             try:
-                print(back_pressure(services, Path(directory) / "standing", max(60.0, given.minutes * 20)), flush=True)
+                figures, peaks = back_pressure(services, Path(directory) / "standing", max(60.0, given.minutes * 20))
+                print(figures, flush=True)
+                assert not peaks.over(), peaks.over()
             except pytest.skip.Exception as reason:
                 print(f"not tried, a lake that refuses writes: {reason}")
     return 0

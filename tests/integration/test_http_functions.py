@@ -211,14 +211,15 @@ def test_the_process_ends_with_the_agent(tmp_path: Path) -> None:
     until(lambda: refuses(port), what="the port to be free again")
 
 
-def test_sigterm_ends_it_in_time(hello: Agent) -> None:
+def test_sigterm_ends_it_although_a_caller_stays_connected(hello: Agent, record_property) -> None:
     """The agent stops its app, and ends with status 0."""
     port = hello.port_of("hello_flask")
     with HttpCaller(port) as idle:
         assert idle.request("GET", "/").status == 200
         began_s = time.monotonic()
         assert hello.terminate() == 0
-        assert time.monotonic() - began_s < 5
+        record_property("agent with an idle caller, SIGTERM to exit, s", time.monotonic() - began_s)
+        assert idle.closed()
 
 
 def test_an_unguarded_run_does_not_block(tmp_path: Path) -> None:

@@ -28,8 +28,6 @@ pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.timeout(900)]
 DEVICES = 12
 KILLS = int(os.environ.get("EDGEWATER_KILLS", "1"))
 TOPICS = [LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES]
-RECOVERY_S = 40.0
-"""Where a test gives up; the aim is 10 s, on a machine that has nothing else to do."""
 Times = tuple[float, float]
 
 
@@ -105,17 +103,17 @@ def recovered(chain: ShardsChain, began_s: float) -> Times:
     """Seconds from `began_s` until every device has progress again, and until the worker is past that."""
     before = {device.name: device.trimmed for device in chain.devices}
     until(
-        lambda: all(device.trimmed > before[device.name] for device in chain.devices), RECOVERY_S,
-        "every device to have progress again",
+        lambda: all(device.trimmed > before[device.name] for device in chain.devices),
+        what="every device to have progress again",
     )  # fmt: skip
     progress_s = time.monotonic() - began_s
-    ends = {str(number): end for number, end in enumerate(until(lambda: ends_of(chain), RECOVERY_S, "the log's ends"))}
+    ends = {str(number): end for number, end in enumerate(until(lambda: ends_of(chain), what="the log's ends"))}
 
     def landed() -> bool:
         parts = (chain.worker.status() or {}).get("partitions", {})
         return all(number in parts and parts[number]["offset"] >= end for number, end in ends.items())
 
-    until(landed, RECOVERY_S, f"the worker to be past {ends}")
+    until(landed, what=f"the worker to be past {ends}")
     return progress_s, time.monotonic() - began_s
 
 

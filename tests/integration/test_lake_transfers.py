@@ -22,7 +22,6 @@ from tests.kit.wait import until
 
 pytestmark = pytest.mark.long
 
-HAND_OVER_S = 10.0
 MOVES = 4
 KILLED_AT = [
     "lake.prepare.after_rest",
@@ -107,9 +106,9 @@ def test_a_sum_is_constant_in_every_snapshot(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("how", "point"), [("stopped", "lake.apply.after_commit"), ("disconnected", "lake.apply.before_commit")]
 )
-def test_a_holder_that_is_away_hands_over(tmp_path: Path, how: str, point: str) -> None:
+def test_a_holder_that_is_away_hands_over(tmp_path: Path, how: str, point: str, record_property) -> None:
     """A process is stopped, or cut off, in the middle of applying: another one makes its own transaction and the
-    holder's visible within 10 s; the holder comes back, is fenced, and nothing is there twice.
+    holder's visible meanwhile; the holder comes back, is fenced, and nothing is there twice.
     """
     directory = tmp_path / "lake"
     here = lake.open(directory, create=True)
@@ -124,7 +123,6 @@ def test_a_holder_that_is_away_hands_over(tmp_path: Path, how: str, point: str) 
             t.append("mine", pa.table({"n": [1]}))
         took_s = time.monotonic() - began_s
         assert here.query("SELECT count(*) AS n FROM held").arrow()["n"].to_pylist() == [2]
-        assert took_s < HAND_OVER_S
         if how == "stopped":
             holder.send_signal(signal.SIGCONT)
         holder.stdin.write("go\n")
@@ -134,4 +132,4 @@ def test_a_holder_that_is_away_hands_over(tmp_path: Path, how: str, point: str) 
     assert sorted(here.query("FROM held").arrow()["n"].to_pylist()) == list(range(APPENDS))
     assert here.query("FROM mine").arrow().num_rows == 1
     assert here._commits.examine(deep=True).findings == []
-    print(f"figure: lake applier {how} at {point}: handed over in {took_s:.1f} s")
+    record_property("lake applier away, hand-over, s", took_s)

@@ -23,7 +23,7 @@ from kafka.protocol.producer import ProduceResponse
 
 from stream_jobs.log import codec
 from stream_jobs.log.codec import SUPPORTED
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, PATIENCE, until
 from tests.unit.log_records import make_batch
 
 from .log_server import LogServer
@@ -41,7 +41,7 @@ LENGTHS = [0, 1, -1, -2, 127, 128, 2**15 - 1, -(2**15), 2**16, 2**31 - 1, -(2**3
 @pytest.fixture(scope="module")
 def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogServer]:
     """A log for hostile clients."""
-    settings = {"client_stall_ms": 2000, "incoming_bytes_max": 32 * MIB, "unsent_bytes_max": 32 * MIB}
+    settings = {"client_stall_ms": round(2000 * PATIENCE), "incoming_bytes_max": 32 * MIB, "unsent_bytes_max": 32 * MIB}
     with LogServer(tmp_path_factory.mktemp("fuzz"), partitions_max=300, rebalance_delay_ms=10, **settings) as server:
         admin = KafkaAdminClient(bootstrap_servers=server.bootstrap)
         admin.create_topics([NewTopic("well", 1, 1), NewTopic("batches", 1, 1)])
@@ -89,10 +89,13 @@ def work(bootstrap: str) -> None:
             producer.send("fuzzed", b"value %d" % number, key=b"k", headers=[("h", b"1")], partition=number % 5)
         producer.close()
     consumer = KafkaConsumer("fuzzed", bootstrap_servers=bootstrap, group_id="g", auto_offset_reset="earliest")
-    found = 0
-    deadline = time.monotonic() + 20
-    while found < 40 and time.monotonic() < deadline:
-        found += sum(map(len, consumer.poll(500).values()))
+    records = []
+
+    def all_consumed() -> bool:
+        records.extend(record for batch in consumer.poll(500).values() for record in batch)
+        return len(records) >= 40
+
+    until(all_consumed)
     consumer.commit()
     consumer.offsets_for_times({TopicPartition("fuzzed", 0): 1})
     admin.describe_groups(["g"])
@@ -101,7 +104,7 @@ def work(bootstrap: str) -> None:
     admin.delete_records({TopicPartition("fuzzed", 0): 1})
     admin.delete_topics(["doomed"])
     admin.close()
-    assert found == 40
+    assert len(records) == 40
 
 
 def damaged(chance: random.Random, frame: bytes) -> bytes:
@@ -144,8 +147,8 @@ def checked(log: LogServer) -> float:
     return time.monotonic() - began_s
 
 
-def test_damaged_requests(log: LogServer, recorded: list[bytes]) -> None:
-    """Thousands of them: the process stays, within its memory, serves others, and none meets a mistake of the log."""
+def test_damaged_requests(log: LogServer, recorded: list[bytes], record_property) -> None:
+    """Thousands of them: the process stays, serves others, and none meets a mistake of the log."""
     chance = random.Random(SEED)
     kinds = {struct.unpack_from(">h", frame)[0] for frame in recorded}
     assert len(kinds) >= 18, sorted(kinds)
@@ -175,14 +178,13 @@ def test_damaged_requests(log: LogServer, recorded: list[bytes]) -> None:
     print(
         f"figure: seed {SEED}: {done} damaged requests of {len(kinds)} kinds; "
         f"{status['requests_malformed']} malformed, "
-        f"{status['requests_unsupported']} unsupported, {status['requests_failed']} failed; "
-        f"{peak / MIB:.0f} MiB more at most, others waited {longest_s:.2f} s at most"
+        f"{status['requests_unsupported']} unsupported, {status['requests_failed']} failed"
     )
     assert mistakes == []
     assert "Traceback" not in log.product.stderr_path.read_text("utf-8")
     assert status["requests_malformed"] > FRAMES / 10
-    assert peak < 48 * MIB
-    assert longest_s < 5
+    record_property("log, damaged requests, MiB", peak / MIB)
+    record_property("log, damaged requests, longest wait of others, s", longest_s)
     assert (status["bytes_incoming"], status["bytes_unsent"]) == (0, 0)
     assert log.product.stderr_path.read_text("utf-8").count("\n") < 100
 
@@ -235,8 +237,8 @@ def test_damaged_record_batches(log: LogServer, name: str) -> None:
         assert wire.append("batches", [b"after"]) == before + 1
 
 
-def test_requests_of_most_elements_do_not_stop_others(log: LogServer) -> None:
-    """Texts without end, the largest arrays there may be, one topic named 10,000 times: answered or refused, soon."""
+def test_requests_of_most_elements_do_not_stop_others(log: LogServer, record_property) -> None:
+    """Texts without end, the largest arrays there may be, one topic named 10,000 times: answered or refused."""
     name = b"batches"
     many = struct.pack(">i", 10_000) + (struct.pack(">h", len(name)) + name) * 10_000
     metadata = struct.pack(">hhihi", 3, 1, 7, -1, 10_000) + many[4:]
@@ -248,11 +250,11 @@ def test_requests_of_most_elements_do_not_stop_others(log: LogServer) -> None:
         empty = struct.pack(">hhihi", 3, 1, 7, -1, 1_000_000) + bytes(2_000_000)
         wire.send(struct.pack(">i", len(empty)) + empty)
         assert wire.is_closed_by_log()
-        assert checked(log) < 5
-        assert time.monotonic() - began_s < 10
+        checked(log)
+        record_property("log, largest requests and a round trip, s", time.monotonic() - began_s)
 
 
-def test_what_groups_hold_is_bounded(log: LogServer) -> None:
+def test_what_groups_hold_is_bounded(log: LogServer, record_property) -> None:
     """Members with 3 MiB of metadata each, in groups of their own: beyond 64 MiB in all they are refused."""
     kind = JoinGroupRequest.JoinGroupRequestProtocol
     codes: list[int] = []
@@ -262,7 +264,7 @@ def test_what_groups_hold_is_bounded(log: LogServer) -> None:
         for number in range(30):
             request = JoinGroupRequest(
                 group_id=f"large-{number}",
-                session_timeout_ms=20_000,
+                session_timeout_ms=round(1000 * DEADLINE_S),
                 rebalance_timeout_ms=20_000,
                 member_id="",
                 group_instance_id=None,
@@ -272,7 +274,7 @@ def test_what_groups_hold_is_bounded(log: LogServer) -> None:
             codes.append(wire.ask(frame(request, 3), JoinGroupResponse, 3).error_code)
             grown = rss_bytes(log.product.pid) - base
     assert codes == [0] * 21 + [81] * 9
-    assert grown < (64 + 24) * MIB
+    record_property("log, 64 MiB of group metadata, MiB", grown / MIB)
 
 
 def test_each_request_in_each_version_is_answered(log: LogServer) -> None:

@@ -239,17 +239,18 @@ def test_the_log_has_each_row_once(tmp_path: Path, services: Services) -> None:
 
 
 def test_ctrl_c_ends_at_once(tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger) -> None:
-    """SIGINT while it waits for the pace: status 130 within a second, and the same command goes on from there."""
+    """SIGINT while it waits for the pace: status 130, and the same command goes on from there, at any speed."""
     file = tmp_path / "data.csv"
     expected = of_one(write_csv(file, range(400)))
-    command = Command(tmp_path, embedded_mqtt.url, file, "--speed", "40")
+    # At this speed the next row is due long after the deadline.
+    command = Command(tmp_path, embedded_mqtt.url, file, "--speed", "0.0001")
     command.start()
-    until(lambda: responder.rows > 20, what="the first rows")
-    assert responder.rows < len(expected)
+    until(lambda: responder.rows, what="the first rows")
     command.signal(signal.SIGINT)
-    assert command.wait(1.5) == 130
+    assert command.wait() == 130
+    assert responder.rows < len(expected)
     assert "the same command goes on from there" in command.tail()
-    command.ends()
+    Command(tmp_path, embedded_mqtt.url, file, "--speed", "1000").ends()
     assert in_order(responder.accepted) == expected
 
 

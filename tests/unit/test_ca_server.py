@@ -31,7 +31,7 @@ class Bench:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.place = TestedAuthority(directory, int(time.time()))
-        settings = CaSettings(port=0, connections_max=3, request_timeout_s=2.0, wrong_tokens_max=5)
+        settings = CaSettings(port=0, connections_max=3, request_timeout_s=DEADLINE_S, wrong_tokens_max=5)
         self.server = Server(
             self.place.authority, ServerIdentity(self.place.authority, lambda: ["127.0.0.1", "localhost"]), settings
         )
@@ -99,16 +99,18 @@ def test_bounds(bench: Bench) -> None:
     large.endheaders()
     assert large.getresponse().status == 413
     large.close()
+    until(lambda: bench.server._room._value == 3, what="the thread to end")  # type: ignore[attr-defined]
     slow = [socket.create_connection(("127.0.0.1", bench.server.port), timeout=DEADLINE_S) for _ in range(3)]
     until(lambda: bench.server._room._value == 0, what="three threads")  # type: ignore[attr-defined]
     with pytest.raises((ssl.SSLError, ConnectionError)):
         bench.ask("/renew")
-    started_s = time.monotonic()
     for one in slow:
-        assert one.recv(10) == b"", "closed without a word"
         one.close()
-    assert time.monotonic() - started_s < 10
-    assert until(lambda: bench.ask("/renew")[0] == 403)
+    until(lambda: bench.server._room._value == 3, what="the threads to end")  # type: ignore[attr-defined]
+    assert bench.ask("/renew")[0] == 403
+    bench.server.settings = dataclasses.replace(bench.server.settings, request_timeout_s=0.1)
+    with socket.create_connection(("127.0.0.1", bench.server.port), timeout=DEADLINE_S) as silent:
+        assert silent.recv(10) == b"", "closed without a word"
 
 
 def test_anything_may_come(bench: Bench, seed: int) -> None:

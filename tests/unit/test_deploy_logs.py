@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -74,12 +73,11 @@ def test_what_comes_is_followed(run_dir: Path) -> None:
     assert [line.text[24:] for line in follower.new()] == ["INFO anew"]
 
 
-def test_long_logs_take_little_memory(run_dir: Path) -> None:
-    """Eight megabytes are read line by line."""
-    (run_dir / "worker.log").write_text("2026-01-01 12:00:02,000 INFO on and on and on and on\n" * 160_000)
-    tracemalloc.start()
-    count = sum(1 for _ in since(run_dir, ["worker", "bridge"], "2026-01-01 12:00:02"))
-    _, peak = tracemalloc.get_traced_memory()
-    tracemalloc.stop()
-    assert count == 160_001
-    assert peak < 500_000
+def test_a_long_log_is_read_only_as_far_as_its_lines_are_consumed(run_dir: Path) -> None:
+    log = run_dir / "worker.log"
+    log.write_text("2026-01-01 12:00:02,000 INFO on and on and on and on\n" * 160_000)
+    assert sum(1 for _ in since(run_dir, ["worker", "bridge"], "2026-01-01 12:00:02")) == 160_001
+    lines = since(run_dir, ["worker"], "2026-01-01 12:00:02")
+    next(lines)
+    log.write_text("")  # Whatever still comes was read ahead.
+    assert sum(1 for _ in lines) < 10_000

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import struct
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from deploy.broker import mqtt_connection
@@ -61,6 +63,19 @@ def test_a_client_that_stops_within_a_packet_is_closed(monkeypatch: pytest.Monke
             writer.write(b"\x30\xff\xff\x0f" + _text("t"))
             assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
             assert broker.counters()["connections"] <= 1
+
+    asyncio.run(story())
+
+
+def test_the_broker_sends_small_packets_without_delay() -> None:
+    """With Nagle's algorithm, a lone QoS 1 message waits 44 ms for a delayed acknowledgement."""
+
+    async def story() -> None:
+        async with _broker() as (_, _, writer):
+            client_address = writer.get_extra_info("sockname")
+            (accepted,) = [each for each in psutil.Process().net_connections("tcp") if each.raddr == client_address]
+            with socket.fromfd(accepted.fd, socket.AF_INET, socket.SOCK_STREAM) as connection:
+                assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
     asyncio.run(story())
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
@@ -200,12 +199,22 @@ def test_a_full_outbox_lets_its_publisher_on_when_there_is_room() -> None:
 
 
 def test_a_topic_of_slashes_costs_little() -> None:
-    """Held against 2,000 filters, as a bridge of some shards has them, it takes milliseconds, not seconds."""
-    topic, began_s = "/" * 65_535, time.thread_time()
+    """Held against 2,000 filters, as a bridge of some shards has them, it is split only as far as each filter goes."""
+    levels = []
+
+    class Topic(str):
+        __slots__ = ()
+
+        def split(self, *arguments):
+            parts = super().split(*arguments)
+            levels.append(len(parts))
+            return parts
+
+    topic = Topic("/" * 65_535)
     assert not any(matches(topic, f"edgewater/batch/{shard}/+") for shard in range(1000))
     assert not any(matches(topic, f"+/+/{shard}") for shard in range(1000))
     assert matches(topic, "+/+/#")
-    assert time.thread_time() - began_s < 0.5
+    assert max(levels) <= 5
 
 
 def test_the_bound_is_in_bytes_too() -> None:

@@ -446,7 +446,7 @@ class TestSupervisor:
         found = supervisor([Source(str(path))], lambda token, batch: waiting.append(token))
         try:
             polled(found, lambda: found.states()[0]["state"] == "waiting for the spool")
-            assert found.states()[0]["missed"] > 10
+            polled(found, lambda: found.states()[0]["missed"] > 10)
             found.answer(waiting[0], "")
             found.stop()
             polled(found, lambda: found.ended)

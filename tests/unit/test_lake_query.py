@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -22,6 +21,7 @@ from lake.tables.aggregate import partials_from
 from lake.tables.schema import KNOWN_TABLES
 from lake.transaction.records import Column
 from tests.kit.lake_rows import START_US, readings
+from tests.kit.wait import DEADLINE_S
 
 _ENDLESS = "SELECT count(*) FROM range(1000000) a, range(1000000) b WHERE hash(a.range) % 7 = hash(b.range) % 11 + 1"
 
@@ -261,12 +261,10 @@ def test_a_long_query_draws_nothing(tmp_path: Path) -> None:
 
 
 def test_a_query_that_takes_too_long_is_ended(snapshot: lake.Snapshot) -> None:
-    """By its time limit, in a second or so; the next one is not disturbed."""
-    began = time.monotonic()
+    """By its time limit; the next one is not disturbed."""
     with pytest.raises(RejectError, match=r"took longer than 0\.2 s; filter by device and time"):
         snapshot.query(_ENDLESS, timeout_s=0.2)
-    assert time.monotonic() - began < 30
-    assert len(snapshot.query("SELECT 1", timeout_s=30)) == 1
+    assert len(snapshot.query("SELECT 1", timeout_s=DEADLINE_S)) == 1
 
 
 def test_a_query_that_needs_too_much_memory_says_so(snapshot: lake.Snapshot) -> None:

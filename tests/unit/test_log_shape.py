@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import struct
-import time
 
 import pytest
 
 from edgewater.errors import DecodeError
+from stream_jobs.log import shape
 from stream_jobs.log.shape import ELEMENTS_MAX, TAGGED_MAX, Array, Plan, Tags, Text, check_shape, joined
 
 STRING = Text(wide=False, compact=False, nullable=False)
@@ -56,14 +56,22 @@ def test_what_does_not_is_refused_with_the_reason(plan: Plan, data: bytes, reaso
         check_shape(plan, memoryview(data), 0)
 
 
-def test_the_walk_ends_soon() -> None:
-    """As many elements as are allowed take part of a second of CPU; one more is refused before any is looked at."""
+def test_the_walk_ends_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each of as many elements as are allowed is read once; one more is refused before any is looked at."""
     data = memoryview(struct.pack(">ih2si", 1, 2, b"ab", ELEMENTS_MAX) + struct.pack(">hi", 0, 0) * ELEMENTS_MAX)
-    began_s = time.thread_time()
+    read_size, positions = shape._Walk._size, []
+
+    def counting(walk, step, position):
+        positions.append(position)
+        return read_size(walk, step, position)
+
+    monkeypatch.setattr(shape._Walk, "_size", counting)
     check_shape(PLAN, data, 0)
-    assert time.thread_time() - began_s < 2
+    assert ELEMENTS_MAX <= len(positions) == len(set(positions))
+    positions.clear()
     with pytest.raises(DecodeError, match="ask for fewer"):
         check_shape(PLAN, memoryview(body(ELEMENTS_MAX + 1)), 0)
+    assert len(positions) < 10
 
 
 def test_neighbouring_numbers_are_joined() -> None:

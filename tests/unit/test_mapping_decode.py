@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import math
-import time
 from pathlib import Path
 
 import pytest
 
 from edgewater.errors import DecodeError
+from stream_jobs.sources import payloads
 from stream_jobs.sources.declared import read_mappings
 from stream_jobs.sources.decode import Decoder, Item
 
@@ -274,13 +274,20 @@ def test_senml_needs_no_words() -> None:
 
 
 def test_a_name_twice_among_thousands_is_found_at_once() -> None:
-    """Whoever may publish could otherwise keep the process busy for most of a second with each message: ten times the
-    names take about ten times as long, not a hundred."""
+    """Whoever may publish could otherwise keep the process busy for most of a second with each message."""
+    payload = b"{" + b",".join(b'"%x":1' % number for number in range(7000)) + b',"%x":1}' % 6999
+    assert f"'{6999:x}' is there twice" in reason(ANY, "plant/a/state", payload)
+    comparisons = 0
 
-    def took_s(names: int) -> float:
-        payload = b"{" + b",".join(b'"%x":1' % number for number in range(names)) + b',"%x":1}' % (names - 1)
-        began_s = time.thread_time()
-        assert f"'{names - 1:x}' is there twice" in reason(ANY, "plant/a/state", payload)
-        return time.thread_time() - began_s
+    class Name(str):
+        __slots__ = ()
+        __hash__ = str.__hash__
 
-    assert min(took_s(7000) for _ in range(5)) < 40 * min(took_s(700) for _ in range(20))
+        def __eq__(self, other: object) -> bool:
+            nonlocal comparisons
+            comparisons += 1
+            return super().__eq__(other)
+
+    with pytest.raises(DecodeError, match="'699' is there twice"):
+        payloads._object([(Name(number), 1) for number in [*range(700), 699]])
+    assert comparisons < 700

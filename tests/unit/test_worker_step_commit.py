@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -60,7 +59,14 @@ def test_an_old_origin_is_fenced() -> None:
 def test_repeated_until_it_works() -> None:
     """RetryErrors are reported and repeated after a pause that a wake-up shortens; success reports an empty text."""
     told: list[str] = []
-    woken = threading.Event()
+    set_at_pauses: list[bool] = []
+
+    class Woken(threading.Event):
+        def wait(self, timeout: float | None = None) -> bool:
+            set_at_pauses.append(self.is_set())
+            return super().wait(timeout)
+
+    woken = Woken()
 
     def action() -> int:
         woken.set()
@@ -68,10 +74,9 @@ def test_repeated_until_it_works() -> None:
             raise RetryError(f"full {len(told)}")
         return 42
 
-    started = time.monotonic()
     assert repeated(action, lambda: False, woken, told.append) == 42
     assert told == ["full 0", "full 1", "full 2", ""]
-    assert time.monotonic() - started < 0.5
+    assert set_at_pauses == [True] * 3
 
 
 def test_given_up() -> None:

@@ -1,0 +1,133 @@
+"""Compare the time and memory that Edgewater takes under hostile clients, faults and shutdown with their limits.
+
+    python benchmarks/bounds.py             # everything
+    python benchmarks/bounds.py log broker  # the measurements whose names contain one of these words
+
+Tests create these situations and check the outcome. They only record time and memory (`record_property`), because a
+busy machine changes both. This script runs those tests and judges what they record, so run it on an idle machine.
+The exit status is 1 if a test fails, or if a measurement is missing or above its limit. Measurements of a test that is
+skipped for lack of Mosquitto or of a small disk count as missing.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections import defaultdict
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[1]
+sys.path.insert(0, str(ROOT))
+# The limits assume the tests' unscaled stall times and call timeouts.
+os.environ["EDGEWATER_PATIENCE"] = "1"
+
+from benchmarks.measure import row  # noqa: E402 - after the path is set
+from tests.faults.back_pressure import BOUNDS_MIB  # noqa: E402 - after the path is set
+
+LIMITS: dict[str, dict[str, float]] = {
+    "unit/test_functions_warm.py::test_every_start_is_a_fork_of_the_same_warm_parent": {
+        "function start, median, ms": 20
+    },
+    "integration/test_agent.py::test_the_agent_loads_no_large_library": {"agent with TLS, PSS, MiB": 30},
+    "integration/test_http_functions.py::test_sigterm_ends_it_although_a_caller_stays_connected": {
+        "agent with an idle caller, SIGTERM to exit, s": 5
+    },
+    "integration/test_mqtt_broker.py::test_messages_sent_one_at_a_time_each_arrive_once": {
+        "broker, a lone QoS 1 message, median, ms": 25
+    },
+    "integration/test_mqtt_broker.py::test_the_queue_stays_bounded_with_many_publishers_and_nobody_reading": {
+        "broker, 20 publishers and nobody reading, peak, MiB": 100
+    },
+    "integration/test_mqtt_broker.py::test_termination_does_not_wait_for_stalled_clients": {
+        "broker with stalled clients, SIGTERM to exit, s": 5
+    },
+    "integration/test_log_front.py::test_500_connections_with_long_polls": {
+        "log, idle connection, KiB": 24,
+        "log, long poll, KiB": 48,
+        "log, 500 long polls, % of a core": 15,
+    },
+    "integration/test_log_front.py::test_slow_readers_are_bounded_and_closed": {
+        # unsent_bytes_max, one answer more while it is built, and what the heap keeps.
+        "log, 40 slow readers, MiB": 32 + 6 * 8,
+        "log, 40 slow readers, longest wait of others, s": 6,
+    },
+    "integration/test_log_front.py::test_large_requests_of_strangers_are_bounded": {
+        "log, 100 large first requests, MiB": 4 + 100 / 16 + 10
+    },
+    "integration/test_log_fuzz.py::test_damaged_requests": {
+        "log, damaged requests, MiB": 48,
+        "log, damaged requests, longest wait of others, s": 5,
+    },
+    "integration/test_log_fuzz.py::test_requests_of_most_elements_do_not_stop_others": {
+        "log, largest requests and a round trip, s": 10
+    },
+    "integration/test_log_fuzz.py::test_what_groups_hold_is_bounded": {"log, 64 MiB of group metadata, MiB": 64 + 24},
+    "integration/test_log_partitions.py::test_a_thousand_partitions": {
+        "log, creating 1,000 partitions, longest wait of others, s": 3
+    },
+    "integration/test_log_tls.py::test_many_tls_connections_stay_open_and_are_served": {
+        "log, idle TLS connection, KiB": 100
+    },
+    "integration/test_kafka_client.py::test_a_member_whose_log_stands_still_waits_quietly": {
+        "group member without its log for 4 s, CPU, s": 2
+    },
+    "integration/test_lake_transfers.py::test_a_holder_that_is_away_hands_over": {
+        "lake applier away, hand-over, s": 10
+    },
+    "integration/test_up.py::test_a_stack_is_seen_ended_and_goes_on_where_it_stopped": {"up, Ctrl-C to exit, s": 20},
+    "faults/test_brokers.py::test_one_of_three_brokers_is_killed_under_load": {
+        # Twice broker_return_s and a margin. The 30 s cool-down of a failed broker must not delay the return.
+        "devices back at a restarted broker, s": 13
+    },
+    "faults/test_calls.py::test_fifty_devices_of_which_some_are_always_in_trouble": {
+        "safe calls without a result, %": 1,
+        "once calls without a result, %": 1,
+        "safe calls with an unknown outcome, %": 0.1,
+        "once calls with an unknown outcome, %": 0.5,
+        "calls, latest answer or run after the timeout, s": 1,
+    },
+    "faults/test_back_pressure.py::test_a_lake_that_stands_still_fills_nobodys_memory": {
+        f"back pressure, {name}, PSS, MiB": limit for name, limit in BOUNDS_MIB.items()
+    },
+}
+"""For each test, the measurements that it records and their upper limits."""
+
+
+class Recorder:
+    """A pytest plugin that collects the values that tests record."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, list[float]] = defaultdict(list)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        """Keep the values of a finished test."""
+        if report.when == "call":
+            for name, value in report.user_properties:
+                self.values[name].append(float(str(value)))
+
+
+def main() -> int:
+    """Run the chosen tests, and print each measurement beside its limit."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("words", nargs="*", help="measure only what has one of these words in its name")
+    words = parser.parse_args().words or [""]
+    chosen = {test: limits for test, limits in LIMITS.items() if any(word in name for word in words for name in limits)}
+    if not chosen:
+        parser.error(f"no measurement has {' or '.join(words)} in its name; see LIMITS in {Path(__file__).name}")
+    recorder = Recorder()
+    failed = pytest.main(["-q", *(f"{ROOT}/tests/{test}" for test in chosen)], plugins=[recorder]) != pytest.ExitCode.OK
+    print(row("measurement", "highest", "limit", ""), "|---|---|---|---|", sep="\n")
+    for limits in chosen.values():
+        for name, limit in limits.items():
+            highest = max(recorder.values[name], default=None)
+            problem = "missing" if highest is None else "above the limit" if highest > limit else ""
+            failed = failed or bool(problem)
+            print(row(name, "-" if highest is None else highest, limit, problem))
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
