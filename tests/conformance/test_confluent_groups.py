@@ -108,7 +108,7 @@ def test_the_newer_group_protocol(any_log: Log, fresh: Fresh, outcome: str) -> N
     """Kafka gives partitions; a log without the request is never asked, and librdkafka waits without an error."""
     name, group = made(any_log, fresh("newer")), fresh("group")
     consumer = member(any_log, name, group, [], group_protocol="consumer")
-    until_s = time.monotonic() + (PATIENCE_S if any_log.kind == "embedded" else 20.0)
+    until_s = time.monotonic() + (PATIENCE_S if any_log.kind == "embedded" else DEADLINE_S)
     while time.monotonic() < until_s and not have([consumer], 4):
         pass
     found = {4: "yes", 0: "no partitions: use classic"}[len(consumer.assignment())]

@@ -87,7 +87,7 @@ class Chain:
         command = edgewater(
             "agent", "run", self._function, "--device", device, "--mqtt", self._mqtt_url,
             "--dir", self.directory / "agent" / device, "--run-dir", self.run_dir, "--ledger", "true",
-            "--drain-timeout-s", "90", *self._options.get("agent", ()),
+            "--drain-timeout-s", str(1.5 * DEADLINE_S), *self._options.get("agent", ()),
         )  # fmt: skip
         environment = {RUNS_VARIABLE: str(self.runs / device), **self.environment(device, "agent")}
         return Product(self.run_dir, f"agent-{device}", command, environment=environment, end_timeout_s=2 * DEADLINE_S)

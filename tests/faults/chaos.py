@@ -140,7 +140,7 @@ class Chaos:
 
     def heal(self) -> None:
         """End every fault: all run again, links are as they should be."""
-        until(lambda: self._wait(0.1) or not self._due, 2 * PAUSE_S_MAX, "faults to end")
+        until(lambda: self._wait(0.1) or not self._due, what="faults to end")
         for name in (*self.chain.products, *self.chain.others, *self.chain.devices):
             self._disarm(name)
         self.look_after()

@@ -62,7 +62,8 @@ class Agent(Product):
             files[0].write_text(file)
         command = edgewater(
             "agent", "run", *files, "--device", DEVICE, "--mqtt", urls, "--dir", self.spool,
-            "--run-dir", tmp_path / "run", "--ledger", "true", "--stall-s", "0.5", "--drain-timeout-s", "20", *options,
+            "--run-dir", tmp_path / "run", "--ledger", "true", "--stall-s", "0.5",
+            "--drain-timeout-s", str(DEADLINE_S), *options,
         )  # fmt: skip
         super().__init__(tmp_path / "run", f"agent-{DEVICE}", command)
 

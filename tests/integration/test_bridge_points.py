@@ -17,7 +17,7 @@ from tests.kit.forked import run
 from tests.kit.processes import edgewater
 from tests.kit.services import embedded_services
 from tests.kit.shards_chain import ShardsChain
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 FIRST_TABLE = ("shards.first_table.before", "shards.first_table.after")
 REPLACE = ("bridge.replace.before", "bridge.replace.written", "bridge.replace.after")
@@ -74,7 +74,7 @@ def _made_anew(chain: ShardsChain) -> None:
 
 
 def _moved(chain: ShardsChain) -> None:
-    move = ("move", f"{MOVED[0]}-{MOVED[-1]}", "--to", "1", "--timeout-s", "40")
+    move = ("move", f"{MOVED[0]}-{MOVED[-1]}", "--to", "1", "--timeout-s", str(DEADLINE_S))
     killed(chain, TABLE[0], *move)
     assert tables(chain) == 1
     killed(chain, TABLE[1], *move)

@@ -19,7 +19,7 @@ from edge_agent import every
 
 @every(3600, stream="large")
 def large():
-    return [{"text": "%0800x" % random.getrandbits(3200)} for _ in range(2000)]
+    return [{"text": "%0800x" % random.Random(row).getrandbits(3200)} for row in range(2000)]
 
 @every(0.1, stream="small")
 def small():

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.forked import run
-from tests.kit.wait import PATIENCE, until
+from tests.kit.forked import Forked, run
+from tests.kit.wait import until
 
 pytestmark = pytest.mark.long
 
@@ -63,12 +63,19 @@ def test_it_ends_as_the_interpreter_does(code: str, status: int) -> None:
     assert forked.stderr.splitlines()[-1:] == executed.stderr.splitlines()[-1:]
 
 
-def test_one_that_takes_too_long_is_killed() -> None:
+def test_one_that_takes_too_long_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     """With what it has started."""
     with tempfile.TemporaryDirectory() as folder:
+        pid_file, wait = Path(folder, "pid"), Forked.wait
+
+        def wait_once_the_child_runs(process: Forked, timeout: float | None = None) -> int:
+            until(lambda: pid_file.exists() and pid_file.read_text(), what="the child")
+            return wait(process, timeout)
+
+        monkeypatch.setattr(Forked, "wait", wait_once_the_child_runs)
         child = f"import os, time; open({folder!r} + '/pid', 'w').write(str(os.getpid())); time.sleep(3600)"
         code = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {child!r}])"
         with pytest.raises(subprocess.TimeoutExpired):
-            run([sys.executable, "-c", code], timeout=3 * PATIENCE)
-        state = Path("/proc", Path(folder, "pid").read_text(), "stat")
+            run([sys.executable, "-c", code], timeout=0.1)
+        state = Path("/proc", pid_file.read_text(), "stat")
         until(lambda: not state.exists() or state.read_text().rpartition(")")[2].split()[0] == "Z", what="its end")

@@ -14,7 +14,7 @@ from tests.kit.acknowledger import Acknowledger
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import Server
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 DEVICE = "shed-3"
 CHAIN = """
@@ -63,7 +63,7 @@ def agent(tmp_path: Path, port: int, *texts: str) -> Product:
         files[-1].write_text(text)
     command = edgewater(
         "agent", "run", *files, "--device", DEVICE, "--mqtt", f"mqtt://127.0.0.1:{port}", "--dir", tmp_path / "spool",
-        "--run-dir", tmp_path / "run", "--stall-s", "0.5", "--drain-timeout-s", "20",
+        "--run-dir", tmp_path / "run", "--stall-s", "0.5", "--drain-timeout-s", str(DEADLINE_S),
     )  # fmt: skip
     return Product(tmp_path / "run", f"agent-{DEVICE}", command)
 

@@ -112,7 +112,7 @@ def test_an_identity_from_its_token_to_its_end(tmp_path: Path, capsys: pytest.Ca
             assert first.name == "pump-7"
             agent = Product(run_dir, "agent-pump-7", edgewater(
                 "agent", "run", "--identity", identity, "--mqtt", f"mqtts://127.0.0.1:{port}",
-                "--dir", tmp_path / "spool", "--run-dir", run_dir, "--drain-timeout-s", "20",
+                "--dir", tmp_path / "spool", "--run-dir", run_dir, "--drain-timeout-s", str(DEADLINE_S),
             ))  # fmt: skip
             with agent:
                 agent.ready()
@@ -138,17 +138,16 @@ def test_an_identity_from_its_token_to_its_end(tmp_path: Path, capsys: pytest.Ca
                 ):
                     renew(other)
 
-                until(lambda: flows() and holder_of(identity).until_s > first.until_s, LIFE_S, "a renewal")
+                until(lambda: flows() and holder_of(identity).until_s > first.until_s, what="a renewal")
                 until(lambda: flows() and agent.status()["connections"] > 1, what="the connection made anew")  # type: ignore[index]
 
                 assert "there is a second CA" in place.did("ca", "rotate")
                 for step in ("come from the second", "the first CA is dropped"):
-                    until(lambda: flows() and place.run("ca", "rotate")[0] == 0, 2 * LIFE_S, step, poll_s=0.3)
+                    until(lambda: flows() and place.run("ca", "rotate")[0] == 0, what=step, poll_s=0.3)
                 assert (identity / "authorities.pem").read_text().count("BEGIN") == 2, "it is told with its next look"
                 until(
                     lambda: flows() and (identity / "authorities.pem").read_text().count("BEGIN") == 1,
-                    LIFE_S,
-                    "the news",
+                    what="the news",
                 )
                 assert agent.terminate() == 0
             status = agent.status()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 import threading
 import time
@@ -53,9 +52,8 @@ def read_all(log: LogServer) -> list[list[bytes]]:
 
 
 @pytest.mark.long
-def test_nothing_acknowledged_is_lost_or_doubled(log: LogServer) -> None:
+def test_nothing_acknowledged_is_lost_or_doubled(log: LogServer, seed: int) -> None:
     """An idempotent producer sends through five kills, some with a torn batch left behind; acked equals read."""
-    seed = int.from_bytes(os.urandom(4), "big")
     chance = random.Random(seed)
     producer = KafkaProducer(
         bootstrap_servers=log.bootstrap,
@@ -65,7 +63,7 @@ def test_nothing_acknowledged_is_lost_or_doubled(log: LogServer) -> None:
         reconnect_backoff_ms=50,
         reconnect_backoff_max_ms=200,
         request_timeout_ms=5000,
-        delivery_timeout_ms=60_000,
+        delivery_timeout_ms=round(2000 * DEADLINE_S),
         linger_ms=1,
     )
     sent: list[list[bytes]] = [[] for _ in range(PARTITIONS)]

@@ -18,7 +18,7 @@ from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient, RawClient
 from tests.kit.required import requires
 from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import DEADLINE_S, until
+from tests.kit.wait import DEADLINE_S, PATIENCE, until
 
 pytestmark = pytest.mark.long
 
@@ -222,7 +222,7 @@ def test_a_slow_subscriber_holds_its_publishers_back_and_loses_nothing(tmp_path:
 
 def test_a_subscriber_that_takes_nothing_is_cut_off(tmp_path: Path) -> None:
     """A subscriber that stops reading is closed after stall_timeout_s, and its publisher gets through to the others."""
-    options = ["--queue-bytes-max", str(256 * 1024), "--stall-timeout-s", "0.5"]
+    options = ["--queue-bytes-max", str(256 * 1024), "--stall-timeout-s", str(2 * PATIENCE)]
     with EmbeddedMqtt(tmp_path / "run", *options) as broker, client(broker, "awake") as awake:
         asleep = RawClient(broker.host, broker.port, "asleep")
         asleep.subscribe("t")
@@ -231,7 +231,6 @@ def test_a_subscriber_that_takes_nothing_is_cut_off(tmp_path: Path) -> None:
             infos = [publisher.publish("t", bytes(100_000), wait=False) for _ in range(200)]
             for info in infos:
                 info.wait_for_publish(DEADLINE_S)
-        awake.timeout_s = 30.0
         awake.wait_received(200)
         until(lambda: broker.status().get("subscribers_cut_off") == 1, what="the counter")
         asleep.close()

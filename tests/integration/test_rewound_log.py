@@ -21,7 +21,7 @@ from stream_jobs.kafka_client import LogProducer
 from tests.kit.processes import Product
 from tests.kit.services import EmbeddedLog, embedded_services
 from tests.kit.shards_chain import PARTITIONS, ROWS, ShardsChain
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 DEVICES = 6
 Seqs = set[tuple[str, int]]
@@ -148,7 +148,7 @@ def test_log_rewound_and_its_shard_tables_with_it(tmp_path: Path) -> None:
         chain.rest()
         _copied(log, tmp_path / "copy")
         chain.resume()
-        chain.shards("move", "0-40", "--to", "1", "--timeout-s", "20")
+        chain.shards("move", "0-40", "--to", "1", "--timeout-s", str(DEADLINE_S))
         moved = chain.partitions()
         chain.rest()
         told = len(chain.bridge.stderr_path.read_text())
@@ -161,7 +161,7 @@ def test_log_rewound_and_its_shard_tables_with_it(tmp_path: Path) -> None:
         _alarmed(chain.bridge, "lacks tables 2 to 2: .* markers in the partitions tell", told)
         until(lambda: chain.partitions() == moved, what="the table to be there again")
         chain.resume()
-        chain.shards("move", "20-60", "--to", "2", "--timeout-s", "20")
+        chain.shards("move", "20-60", "--to", "2", "--timeout-s", str(DEADLINE_S))
         chain.quiet()
         rows = chain.check()
         assert set(chain.partitions()[20:61]) == {2}

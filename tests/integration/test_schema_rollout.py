@@ -17,7 +17,7 @@ from lake.layout import table_folder
 from tests.kit.plain_readers import READERS, counted
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services, embedded_services
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 OLD_ROWS, NEW_ROWS = 40, 10
 
@@ -94,7 +94,7 @@ class Plant:
             f"agent-{device}",
             edgewater(
                 "agent", "run", file, "--device", device, "--mqtt", self._services.mqtt_url,
-                "--dir", file.parent / "spool", "--run-dir", self._run_dir, "--drain-timeout-s", "30",
+                "--dir", file.parent / "spool", "--run-dir", self._run_dir, "--drain-timeout-s", str(DEADLINE_S),
             ),
         )  # fmt: skip
 

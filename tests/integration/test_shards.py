@@ -33,7 +33,7 @@ def test_partitions_are_added_under_load_while_bridge_and_worker_are_killed(serv
         until(lambda: chain.landed() > 200, what="rows in the lake")
         before = chain.partitions()
         chain.bridge.kill()
-        adding = chain.started("add-partitions", str(PARTITIONS + 1), "--timeout-s", "90")
+        adding = chain.started("add-partitions", str(PARTITIONS + 1), "--timeout-s", str(2 * DEADLINE_S))
         try:
             until(lambda: len(chain.ends()) == PARTITIONS + 1, what="the new partition")
             until(lambda: chain.partitions() != before, what="the new table")

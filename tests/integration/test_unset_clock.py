@@ -61,7 +61,7 @@ class Device(Product):
         command = edgewater(
             "agent", "run", file, "--device", name, "--mqtt", url, "--dir", self.directory / "spool",
             "--run-dir", directory / "run", "--ledger", "true", "--clock-wait-s", str(wait_s),
-            "--stall-s", "0.5", "--drain-timeout-s", "30",
+            "--stall-s", "0.5", "--drain-timeout-s", str(DEADLINE_S),
         )  # fmt: skip
         environment = {"PYTHONPATH": f"{CLOCK}:{ROOT}", "CHAOS_CLOCK": str(self._clock)}
         super().__init__(directory / "run", f"agent-{name}", command, environment=environment)

@@ -33,11 +33,9 @@ def chain(tmp_path: Path) -> Iterator[Chain]:
 
 
 @pytest.mark.long
-def test_killed_at_every_step_and_at_random(chain: Chain) -> None:
+def test_killed_at_every_step_and_at_random(chain: Chain, seed: int) -> None:
     """A worker that dies at each crash point and at random moments, under traffic with doubles, disorder and poison,
     leaves a lake that equals the ledger by identities and values."""
-    seed = random.randrange(1 << 32)
-    print(f"seed {seed}")
     rng = random.Random(seed)
     marker = chain.directory / "unpickled"
     poison = pickle.dumps(_Touch(marker))

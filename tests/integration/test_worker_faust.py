@@ -22,10 +22,10 @@ from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.worker_settings import WorkerSettings
 from stream_jobs.worker.writing import LakeWriter
 from tests.kit.services import EmbeddedLog
-from tests.kit.wait import DEADLINE_S
+from tests.kit.wait import DEADLINE_S, PATIENCE, until_async
 from tests.kit.worker_world import Link, MemoryLake, readings_message
 
-SESSION_TIMEOUT_S = 1.0
+SESSION_TIMEOUT_S = 1.0 * PATIENCE
 
 
 class _StoppedLake(MemoryLake):
@@ -84,14 +84,14 @@ def test_membership_outlives_a_lake_that_cannot(log: EmbeddedLog, monkeypatch: p
         source.attach(service)
         tasks = [asyncio.create_task(source.run()), asyncio.create_task(service.run())]
         try:
-            await _until(lambda: service._buffer.full, "a full buffer")
+            await until_async(lambda: service._buffer.full, what="a full buffer")
             generation = source._app.consumer_generation_id
             held = service._buffer.bytes
             await asyncio.sleep(3 * SESSION_TIMEOUT_S)
             assert service._buffer.bytes == held < (2 << 20) + 50_000
             assert source._app.consumer_generation_id == generation
             lake.stopped = False
-            await _until(lambda: lake.row_count("readings") == 200_000, "all rows")
+            await until_async(lambda: lake.row_count("readings") == 200_000, what="all rows")
             assert source._app.consumer_generation_id == generation
             assert not any(task.done() for task in tasks)
         finally:
@@ -132,10 +132,3 @@ def test_a_damaged_lake_ends_the_worker(log: EmbeddedLog) -> None:
         await source.close(3)
 
     asyncio.run(story())
-
-
-async def _until(condition: Callable[[], bool], what: str, timeout_s: float = DEADLINE_S) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - conditions of several parts, none of which tells anybody
-            await asyncio.sleep(0.02)
-    assert condition(), what

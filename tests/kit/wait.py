@@ -6,12 +6,13 @@ and what was last seen.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from collections.abc import Callable
 from typing import TypeVar
 
-__all__ = ["DEADLINE_S", "PATIENCE", "until"]
+__all__ = ["DEADLINE_S", "PATIENCE", "until", "until_async"]
 
 T = TypeVar("T")
 PATIENCE = float(os.environ.get("EDGEWATER_PATIENCE", "1"))
@@ -42,3 +43,13 @@ def until(condition: Callable[[], T | None], timeout_s: float = DEADLINE_S, what
             raise AssertionError(f"waited {timeout_s} s for {name}; last seen: {found!r}")
         time.sleep(max(poll_s, min(3 * (now - began), deadline - now, _PAUSE_MAX_S)))
         poll_s = min(poll_s * 1.5, 0.1)
+
+
+async def until_async(condition: Callable[[], T | None], what: str = "") -> T:
+    """Like `until`, but let the event loop run between the calls of `condition`."""
+    deadline = time.monotonic() + DEADLINE_S
+    while not (result := condition()):
+        if time.monotonic() >= deadline:
+            raise AssertionError(f"waited {DEADLINE_S} s for {what or 'the condition'}; last seen: {result!r}")
+        await asyncio.sleep(0.005)
+    return result

@@ -56,28 +56,29 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
 def test_a_killed_child_is_started_again_and_both_are_told(world: World) -> None:
     """How it ended, and that its next process is ready."""
     world.supervisor.start(world.service("part"))
-    first = world.supervisor.wait_ready("part")["pid"]
+    first = world.supervisor.wait_ready("part", DEADLINE_S)["pid"]
     os.kill(first, signal.SIGKILL)
     world.check_until("part runs again")
     assert world.told[0].startswith("part was ended by SIGKILL; starting again in")
     assert "start 2" in world.told[1]
-    assert world.supervisor.wait_ready("part")["pid"] != first
+    assert world.supervisor.wait_ready("part", DEADLINE_S)["pid"] != first
     assert world.supervisor.services["part"].restarts == 1
 
 
 def test_what_takes_longer_than_a_moment_is_told(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """With what the part itself waits for, where it says so."""
     monkeypatch.setattr(supervisor_module, "MOMENT_S", 0.2)
-    world.supervisor.start(world.service("slow", first="time.sleep(0.5)"))
-    with pytest.raises(StopError, match="slow was not ready"):
-        world.supervisor.wait_ready("slow", 3, lambda status: status.get("ready"))
-    assert world.told[0] == "waiting for slow to be ready"
+    # Each is ready once the wait has been reported.
+    world.supervisor.start(world.service("slow"))
+    world.supervisor.wait_ready("slow", DEADLINE_S, lambda _status: world.told)
+    assert world.told == ["waiting for slow to be ready"]
     (world.run_dir / "slow.json").write_text(
         json.dumps({"pid": world.supervisor.services["slow"].process.pid, "waiting_for": "the lake"})  # type: ignore[union-attr]
     )
-    with pytest.raises(StopError, match="slow was not ready"):
-        world.supervisor.wait_ready("slow", 1, lambda status: status.get("ready"))
+    world.supervisor.wait_ready("slow", DEADLINE_S, lambda _status: len(world.told) > 1)
     assert world.told[-1] == "waiting for slow, which waits for the lake"
+    with pytest.raises(StopError, match="slow was not ready"):
+        world.supervisor.wait_ready("slow", 0.1, lambda _status: False)
 
 
 def test_one_that_is_a_persons_is_tried_once_and_its_own_words_are_shown(world: World) -> None:

@@ -43,7 +43,7 @@ def met(identity: Path, context: ssl.SSLContext, host: str = "127.0.0.1") -> str
     thread = threading.Thread(target=serve)
     thread.start()
     try:
-        with closing(secured(here, context, host, 5)) as client:
+        with closing(secured(here, context, host, DEADLINE_S)) as client:
             client.recv(1)
     finally:
         thread.join(DEADLINE_S)

@@ -59,7 +59,7 @@ def joined(servers: str) -> Member:
     "connect",
     [
         LogProducer, reading, joined, looking,
-        partial(TopicReader, topic=LOG_BATCHES, group="r", client_id="r", timeout_s=5),
+        partial(TopicReader, topic=LOG_BATCHES, group="r", client_id="r", timeout_s=DEADLINE_S),
     ],
     ids=["producer", "client", "member", "health", "reader"],
 )  # fmt: skip

@@ -25,6 +25,7 @@ from lake.transaction.coordinator import Coordinator
 from lake.transaction.lease import own_place
 from lake.transaction.records import Lease
 from tests.kit.lake_rows import readings
+from tests.kit.wait import DEADLINE_S
 
 STATE = b"state" * 5000
 
@@ -120,7 +121,7 @@ def test_a_running_applier_gets_time(here: lake.Lake) -> None:
         return view(read)
 
     here._commits._coordinator.view = applying  # type: ignore[method-assign]
-    assert here._commits.examine(patience_s=30).findings == []
+    assert here._commits.examine(patience_s=DEADLINE_S).findings == []
     assert here.snapshot().transaction == number
 
 

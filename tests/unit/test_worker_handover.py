@@ -12,6 +12,7 @@ from stream_jobs.bridge.restore import header_of
 from stream_jobs.worker.batching import Buffer, Offer, Record
 from stream_jobs.worker.handover import Handovers, Waiting, waiting_at
 from stream_jobs.worker.resuming import Partition
+from tests.kit.wait import until_async
 from tests.kit.worker_world import Link, MemoryLog, epoch, expected_rows, readings_message
 from tests.unit.test_worker_service import World, run
 
@@ -53,7 +54,7 @@ def test_a_worker_waits_at_in_until_the_other_partition_is_in_the_lake() -> None
         await world.service.assigned([1])
         world.positions = {1: 0}
         await world.deliver()
-        await world.until(lambda: bool(world.service._waiting and world.lake.row_count("readings")), "the wait")
+        await until_async(lambda: bool(world.service._waiting and world.lake.row_count("readings")), "the wait")
         assert [row["device"] for row in world.lake.rows("readings")] == [OTHER] * 2
         assert world.service._fields("")["moving"] == [
             f"partition 1 waits at 1 for shard {SHARD} of partition 0 up to 3"
@@ -64,9 +65,9 @@ def test_a_worker_waits_at_in_until_the_other_partition_is_in_the_lake() -> None
         for record in world.log.records[0]:
             await other.offer(Record(0, record.offset, record.append_time_ms, record.value))
         await other._step()
-        await world.until(lambda: {1: 1} in world.sought, "the seek back to IN")
+        await until_async(lambda: {1: 1} in world.sought, "the seek back to IN")
         await world.deliver()
-        await world.until(lambda: world.written(made), "everything")
+        await until_async(lambda: world.written(made), "everything")
         other._stepper.shutdown()
 
     run(world, story)
@@ -84,9 +85,9 @@ def test_both_partitions_in_one_worker_and_one_step() -> None:
         await world.service.assigned([0, 1])
         world.positions = {0: 0, 1: 0}
         await world.deliver()
-        await world.until(lambda: {1: 1} in world.sought, "the seek back to IN")
+        await until_async(lambda: {1: 1} in world.sought, "the seek back to IN")
         await world.deliver()
-        await world.until(lambda: world.written(made), "everything")
+        await until_async(lambda: world.written(made), "everything")
 
     run(world, story)
     assert world.lake.identities() == expected_rows(made)

@@ -16,7 +16,7 @@ from stream_jobs.worker.batching import Record
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.worker_settings import WorkerSettings
 from stream_jobs.worker.writing import LakeWriter
-from tests.kit.wait import DEADLINE_S
+from tests.kit.wait import DEADLINE_S, PATIENCE, until_async
 from tests.kit.worker_world import Link, MemoryLake, MemoryLog, expected_rows, readings_message
 
 MIB = 1 << 20
@@ -30,7 +30,7 @@ class World:
         self.lake = lake or MemoryLake()
         self.sought: list[dict[int, int]] = []
         self.reports: list[Mapping[str, Any]] = []
-        self.settings = WorkerSettings(**{"commit_interval_s": 0.01, "stop_timeout_s": 2.0, **settings})
+        self.settings = WorkerSettings(**{"commit_interval_s": 0.01, "stop_timeout_s": 2.0 * PATIENCE, **settings})
         self.positions: dict[int, int] = {}
         self.ends: dict[int, int] = {}
         self.service = self.worker()
@@ -62,14 +62,6 @@ class World:
                     Record(partition, record.offset, record.append_time_ms, record.value)
                 )
                 self.positions[partition] = record.offset + 1
-
-    async def until(self, condition: Callable[[], bool], what: str) -> None:
-        """Let the loop run until `condition`."""
-        for _ in range(1000):
-            if condition():
-                return
-            await asyncio.sleep(0.005)
-        raise AssertionError(f"waited for {what}")
 
     def batches(self, count: int, rows: int = 3) -> list[tuple[str, int, int]]:
         """Append that many batches of two devices; (device, seq, rows) of each."""
@@ -106,8 +98,8 @@ def test_what_is_offered_lands() -> None:
         assert await world.service.assigned([0]) == {0: 0}
         world.positions = {0: 0}
         await world.deliver()
-        await world.until(lambda: world.written(made), "the rows")
-        await world.until(lambda: world.service.positions([0]) == {0: 10}, "the position")
+        await until_async(lambda: world.written(made), "the rows")
+        await until_async(lambda: world.service.positions([0]) == {0: 10}, "the position")
 
     run(world, story)
     assert world.lake.identities() == expected_rows(made)
@@ -146,7 +138,7 @@ def test_records_repeated_and_left_out() -> None:
             await world.service.offer(records[offset])
         assert world.sought == [{0: 2}]
         await world.deliver()
-        await world.until(lambda: world.written(made), "the rows")
+        await until_async(lambda: world.written(made), "the rows")
 
     run(world, story)
     assert world.lake.identities() == expected_rows(made)
@@ -156,20 +148,21 @@ def test_a_full_buffer_holds_the_source_back() -> None:
     """While the lake cannot, the buffer fills up to its bound and `offer` waits; then everything lands."""
     world = World(buffer_bytes_max=2 * MIB, step_bytes_max=MIB)
     made = world.batches(150, rows=1000)
-    world.lake.prepare_errors = [RetryError("disk full")] * 3
+    world.lake.prepare_errors = [RetryError("disk full")] * 10_000
 
     async def story() -> None:
         world.positions = await world.service.assigned([0])
         delivery = asyncio.create_task(world.deliver())
-        await world.until(lambda: bool(world.service.writer.waiting_for), "a lake that cannot")
-        await asyncio.sleep(0.05)
+        await until_async(lambda: bool(world.service.writer.waiting_for), "a lake that cannot")
+        await until_async(lambda: world.service._buffer.full, "a full buffer")
         held = world.service._buffer.bytes
         assert 2 * MIB <= held < 2 * MIB + 100_000
         assert not delivery.done()
         world.service.write_status()
         assert (world.reports[-1]["state"], world.reports[-1]["waiting_for"]) == ("waiting", "disk full")
+        world.lake.prepare_errors.clear()
         await asyncio.wait_for(delivery, DEADLINE_S)
-        await world.until(lambda: world.written(made), "the rows")
+        await until_async(lambda: world.written(made), "the rows")
 
     run(world, story)
     assert world.lake.row_count("readings") == 150_000
@@ -190,16 +183,16 @@ def test_a_fenced_worker_takes_up_again() -> None:
         other_run = asyncio.create_task(other.run())
         world.positions = {0: 0}
         await world.deliver(other)
-        await world.until(lambda: world.written(made), "the other's rows")
+        await until_async(lambda: world.written(made), "the other's rows")
         await other.stop()
         await other_run
         more = readings_message("dev-0", 5)
         world.log.append(0, more)
         world.positions = stale
         await world.deliver()
-        await world.until(lambda: world.sought == [{0: 8}], "the seek to the chain's offset")
+        await until_async(lambda: world.sought == [{0: 8}], "the seek to the chain's offset")
         await world.deliver()
-        await world.until(lambda: world.written([*made, ("dev-0", 5, 3)]), "the last batch")
+        await until_async(lambda: world.written([*made, ("dev-0", 5, 3)]), "the last batch")
 
     run(world, story)
     assert world.lake.identities() == expected_rows([*made, ("dev-0", 5, 3)])
@@ -217,11 +210,11 @@ def test_a_worker_without_records_sees_that_another_took_over() -> None:
         await other.assigned([0])
         other_run = asyncio.create_task(other.run())
         await world.deliver(other)
-        await world.until(lambda: world.written(made), "the other's rows")
+        await until_async(lambda: world.written(made), "the other's rows")
         await other.stop()
         await other_run
         world.service._look_at_s = 0.0
-        await world.until(lambda: world.sought == [{0: 4}], "the seek to the chain's offset")
+        await until_async(lambda: world.sought == [{0: 4}], "the seek to the chain's offset")
 
     run(world, story)
 
@@ -235,12 +228,12 @@ def test_a_revoked_partition_gives_up_waiting() -> None:
     async def story() -> None:
         world.positions = await world.service.assigned([0])
         await world.deliver()
-        await world.until(lambda: bool(world.service.writer.waiting_for), "a lake that cannot")
+        await until_async(lambda: bool(world.service.writer.waiting_for), "a lake that cannot")
         world.service.revoked()
         world.positions = await world.service.assigned([0])
         assert world.positions == {0: 0}
         await world.deliver()
-        await world.until(lambda: world.written(made), "the rows")
+        await until_async(lambda: world.written(made), "the rows")
 
     run(world, story)
     assert world.lake.identities() == expected_rows(made)
@@ -253,11 +246,11 @@ def test_applying_that_fails_is_repeated() -> None:
 
     async def story() -> None:
         world.positions = await world.service.assigned([0])
-        await world.until(lambda: world.service.writer._applying is not None, "the first applying")
+        await until_async(lambda: world.service.writer._applying is not None, "the first applying")
         world.lake.apply_errors = [RetryError("lease"), FencedError("lease")]
         await world.deliver()
-        await world.until(lambda: world.written(made), "the decision")
-        await world.until(lambda: world.lake.applied == 1, "the applying")
+        await until_async(lambda: world.written(made), "the decision")
+        await until_async(lambda: world.lake.applied == 1, "the applying")
 
     run(world, story)
     assert world.reports[-1]["waiting_for"] == ""
@@ -265,28 +258,35 @@ def test_applying_that_fails_is_repeated() -> None:
 
 def test_an_assignment_waits_for_the_log_and_then_gives_up() -> None:
     """A log that does not answer is asked again; after lake_timeout_s the worker ends, saying what to look at."""
-    world = World(lake_timeout_s=1.0)
+    world = World(lake_timeout_s=DEADLINE_S)
     world.log.failures = 2
 
     async def story() -> None:
         assert await world.service.assigned([0]) == {0: 0}
-        world.log.failures = 1000
-        with pytest.raises(StopError, match="could not be taken up within 1 s"):
-            await world.service.assigned([0])
 
     run(world, story)
+    hasty = World(lake_timeout_s=1.0)
+    hasty.log.failures = 1000
+
+    async def giving_up() -> None:
+        with pytest.raises(StopError, match="could not be taken up within 1 s"):
+            await hasty.service.assigned([0])
+
+    run(hasty, giving_up)
 
 
 def test_a_newer_assignment_wins() -> None:
     """An assignment that waits is given up by the next one."""
     world = World(2)
-    world.log.failures = 3
+    world.log.failures = 10_000
 
     async def story() -> None:
         first = asyncio.create_task(world.service.assigned([0]))
-        await asyncio.sleep(0.02)
-        assert await world.service.assigned([1]) == {1: 0}
+        await until_async(lambda: world.log.failures < 10_000, "the first attempt")
+        second = asyncio.create_task(world.service.assigned([1]))
         assert await first == {}
+        world.log.failures = 0
+        assert await second == {1: 0}
 
     run(world, story)
 
@@ -299,14 +299,14 @@ def test_a_rewound_log_is_read_again_and_reported() -> None:
     async def story() -> None:
         world.positions = await world.service.assigned([0])
         await world.deliver()
-        await world.until(lambda: world.written(made), "the rows")
-        await world.until(lambda: world.service.positions([0]) == {0: 6}, "the position")
+        await until_async(lambda: world.written(made), "the rows")
+        await until_async(lambda: world.service.positions([0]) == {0: 6}, "the position")
         del world.log.records[0][3:]
-        await world.until(lambda: world.sought == [{0: 0}], "the seek to the log's start")
+        await until_async(lambda: world.sought == [{0: 0}], "the seek to the log's start")
         world.log.append(0, *(readings_message(device, seq) for device, seq, _ in made[3:]))
         world.log.append(0, readings_message("dev-0", 4))
         await world.deliver()
-        await world.until(lambda: world.written([*made, ("dev-0", 4, 3)]), "the new batch")
+        await until_async(lambda: world.written([*made, ("dev-0", 4, 3)]), "the new batch")
 
     run(world, story)
     assert world.lake.identities() == expected_rows([*made, ("dev-0", 4, 3)])
@@ -321,9 +321,9 @@ def test_what_was_dropped_on_the_way_is_read_again(monkeypatch: pytest.MonkeyPat
     async def story() -> None:
         world.positions = await world.service.assigned([0])
         made = world.batches(3)
-        await world.until(lambda: {0: 0} in world.sought, "the seek")
+        await until_async(lambda: {0: 0} in world.sought, "the seek")
         await world.deliver()
-        await world.until(lambda: world.written(made), "the rows")
+        await until_async(lambda: world.written(made), "the rows")
 
     run(world, story)
 
@@ -336,12 +336,12 @@ def test_a_log_made_anew_is_read_from_its_start() -> None:
     async def story() -> None:
         world.positions = await world.service.assigned([0])
         await world.deliver()
-        await world.until(lambda: world.service.positions([0]) == {0: 4}, "the position")
+        await until_async(lambda: world.service.positions([0]) == {0: 4}, "the position")
         world.log.id = "another"
         assert await world.service.assigned([0]) == {0: 0}
         world.positions = {0: 0}
         await world.deliver()
-        await world.until(lambda: world.service.positions([0]) == {0: 4}, "the position again")
+        await until_async(lambda: world.service.positions([0]) == {0: 4}, "the position again")
 
     run(world, story)
     assert world.lake.identities() == expected_rows(made)
@@ -433,12 +433,12 @@ def test_little_lands_in_fewer_transactions(rows: int, intervals: int) -> None:
         made = world.batches(1)
         await world.deliver()
         clock.advance(0.05)
-        await world.until(lambda: world.written(made), "the first rows, at once after a pause")
+        await until_async(lambda: world.written(made), "the first rows, at once after a pause")
         world.log.append(0, readings_message("dev-0", 2, rows=rows))
         await world.deliver()
         due_s = world.service._due_at_s()
         assert due_s == pytest.approx(clock.monotonic_s() + intervals * 0.05)
         clock.advance(due_s - clock.monotonic_s() + 0.001)
-        await world.until(lambda: world.lake.row_count("readings") == 3 + rows, "the other rows")
+        await until_async(lambda: world.lake.row_count("readings") == 3 + rows, "the other rows")
 
     run(world, story)

@@ -26,13 +26,21 @@ def answering(answers: list[set[int] | Exception]) -> Callable[[], set[int]]:
 
 
 def watched(owns_any: bool, answers: list[set[int] | Exception]) -> None:
-    """Watch for a while: returns when nothing was found."""
+    """Watch until every answer was given and the last one repeated; return if no fault was found."""
+    rounds = 0
 
-    async def watch() -> None:
-        await asyncio.wait_for(watch_orphans(lambda: owns_any, answering(answers), 0.005), 0.3)
+    class EnoughError(Exception):
+        pass
 
-    with pytest.raises(TimeoutError):
-        asyncio.run(watch())
+    def counting() -> bool:
+        nonlocal rounds
+        rounds += 1
+        if rounds > len(answers) + 3:
+            raise EnoughError
+        return owns_any
+
+    with pytest.raises(EnoughError):
+        asyncio.run(watch_orphans(counting, answering(answers), 0.001))
 
 
 def test_partitions_that_stay_without_an_owner_end_the_worker() -> None:

@@ -14,13 +14,16 @@ from __future__ import annotations
 import asyncio
 import importlib.metadata
 import json
+import os
 import sys
 import time
 from collections.abc import Callable
 from typing import Any
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
-EACH, FIRST, STEP_S = 20, 30, 20.0
+EACH, FIRST = 20, 30
+# This script runs without the test kit, so it scales its deadline itself.
+STEP_S = 20.0 * float(os.environ.get("EDGEWATER_PATIENCE", "1"))
 ALL = EACH * len(CODECS)
 
 
