@@ -73,7 +73,6 @@ def outcomes(classes: Path, program: str, log: Log, name: str) -> tuple[str, str
     return done.stdout, done.stderr[-4000:]
 
 
-@pytest.mark.timeout(180)
 @shows("Java 4.4", "admin, idempotent zstd producer, group, commits, offsets, delete records")
 def test_the_java_client(any_log: Log, fresh: Callable[[str], str], classes: Path) -> None:
     """Admin, idempotent zstd producer, group consumer, offsets and deletions end as on Apache Kafka."""
@@ -87,7 +86,6 @@ def groups(any_log: Log, classes: Path) -> tuple[str, str]:
     return outcomes(classes, "Groups", any_log, "java-groups")
 
 
-@pytest.mark.timeout(180)
 @shows("Java 4.4", "every codec; cooperative-sticky group; static membership")
 def test_groups_of_the_java_client(any_log: Log, groups: tuple[str, str]) -> None:
     """Every codec, cooperative members, and a static one that comes back in the same generation."""

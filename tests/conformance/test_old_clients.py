@@ -108,7 +108,6 @@ def show_java(test: Callable[..., None]) -> Callable[..., None]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize(("client", "listed"), PYTHON)
 @show_python
 def test_python_clients(any_log: Log, stories: Stories, client: str, listed: str) -> None:
@@ -126,7 +125,6 @@ def test_python_clients(any_log: Log, stories: Stories, client: str, listed: str
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("version", JAVA_VERSIONS)
 @show_java
 def test_java_clients(any_log: Log, stories: Stories, version: str) -> None:

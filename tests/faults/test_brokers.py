@@ -42,7 +42,6 @@ def _settled(chain: Chain) -> dict[str, Any]:
 
 
 @pytest.mark.real
-@pytest.mark.timeout(240)
 def test_one_of_three_brokers_is_killed_under_load(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, record_property
 ) -> None:

@@ -13,7 +13,7 @@ from tests.kit.mosquitto import Mosquitto
 from tests.kit.required import requires
 from tests.kit.wait import PATIENCE, until
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(200)]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 TIMEOUT_S = 2 * PATIENCE
 """Callers and devices share one process, which a busy machine holds up. It is shorter than a trouble lasts."""

@@ -5,6 +5,7 @@ import ast
 import pytest
 
 from tests.house.sources import python_files, relative, tree
+from tests.kit.wait import DEADLINE_S
 
 DEADLINE_POSITIONS = {"until": 1, "ready": 0, "wait": 0, "result": 0, "settimeout": 0, "wait_for": 1}
 DEADLINE_KEYWORDS = {"timeout", "timeout_s", "end_timeout_s", "ready_timeout_s"}
@@ -64,3 +65,8 @@ def test_no_test_waits_for_a_literal_number_of_seconds():
         for line in find_literal_deadlines(tree(path))
     ]
     assert not places, "leave the timeout out, or use DEADLINE_S of tests.kit.wait or a multiple of it"
+
+
+def test_pytest_lets_a_wait_reach_its_deadline(request):
+    """A wait says what it was waiting for; pytest's timeout does not. The longest waits take four deadlines."""
+    assert request.node.get_closest_marker("timeout").args[0] > 4 * DEADLINE_S

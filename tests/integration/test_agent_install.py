@@ -178,7 +178,6 @@ def test_from_nothing_to_rows_and_back_to_nothing(tmp_path: Path) -> None:
     assert "edgewater" not in (root / "etc" / "passwd").read_text()
 
 
-@pytest.mark.timeout(300)
 def test_a_bundle_installs_without_a_network(tmp_path: Path) -> None:
     """One file and a bare Python are enough for a user's agent, which runs and is answered; before it runs,
     the doctor asks the bridge itself."""

@@ -14,7 +14,6 @@ from tests.kit.wait import DEADLINE_S
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("script", "options", "said"),
     [

@@ -145,7 +145,6 @@ def _crashed(bridge: Product, device: ScriptedDevice) -> bool:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_two_bridges_and_everything_killed_in_between(services: Services, seed: int) -> None:
     """Two bridges on the same shards; bridges, broker and log are killed at seeded moments with traffic in flight."""
     chance = random.Random(seed)

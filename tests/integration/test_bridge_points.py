@@ -40,7 +40,6 @@ def tables(chain: ShardsChain) -> int:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_killed_at_each_seldom_point(tmp_path: Path) -> None:
     """There is one first table; a log that was made anew is taken up; a move that was written is done, one that was not
     is asked for again; markers go on where somebody stopped. Each row lands once."""

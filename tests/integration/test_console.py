@@ -66,7 +66,6 @@ def _read(url: str) -> Any:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_what_runs_is_on_the_pages(console: str) -> None:
     """All is well, rows get through, and the device's readings lie on a grid; the same comes as events."""
     found = until(lambda: (now := _read(f"{console}/api/overview"))["lake"]["rows_per_s"] and now, what="a rate")
@@ -88,7 +87,6 @@ def test_what_runs_is_on_the_pages(console: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_a_file_lands_as_by_the_command_line(console: str, tmp_path: Path) -> None:
     """Chosen in a browser, with its question answered; afterwards the command finds nothing new in the same file."""
     requires("chromium")
@@ -112,7 +110,6 @@ def test_a_file_lands_as_by_the_command_line(console: str, tmp_path: Path) -> No
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_an_alarm_is_confirmed_and_a_device_gets_a_name(console: str, tmp_path: Path) -> None:
     """In a browser; a key that there is not is said at its place."""
     requires("chromium")
@@ -149,7 +146,6 @@ def test_a_stack_that_does_not_run_has_a_console_of_its_own(tmp_path: Path) -> N
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_every_page_works_in_a_browser(console: str, tmp_path: Path) -> None:
     """On a phone: nothing on the browser's console, nothing wider than the screen, names stay text."""
     requires("chromium")
@@ -163,7 +159,6 @@ def test_every_page_works_in_a_browser(console: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_dragging_over_a_chart_shows_less_time(console: str, tmp_path: Path) -> None:
     """The address has what is seen, so that it can be sent; Escape goes back."""
     requires("chromium")

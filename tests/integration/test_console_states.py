@@ -21,7 +21,7 @@ from tests.kit.browser import Browser
 from tests.kit.played_stack import PlayedStack
 from tests.kit.required import requires
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.long
 
 DESK, PHONE = (1440, 900), (390, 844)
 UGLY = [

@@ -18,7 +18,6 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.real
-@pytest.mark.timeout(300)
 def test_an_open_deployment_fails_and_a_guarded_one_does_not(tmp_path: Path) -> None:
     """In a network of their own: what is open is named with its address, and what is guarded is ok for the same
     questions; without rules at the broker a device's certificate reads everything, and that is seen."""

@@ -63,7 +63,6 @@ def in_lake(up: Running, count: int) -> Counter[Reading]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_killed_at_any_moment_the_same_command_goes_on(up: Running, tmp_path: Path) -> None:
     """At each crash point, by kill -9 and by Ctrl-C while it reads; then grown, and once more as a whole."""
     path = tmp_path / "presses.csv"

@@ -18,7 +18,7 @@ from tests.kit.running_stack import Running
 from tests.kit.two_machines import Machine, two_machines
 from tests.kit.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.long
 
 PAGE = {block.title: block.text for block in blocks_of((ROOT / "docs" / "devices.md").read_text("utf-8"))}
 """The files that a reader writes."""

@@ -60,7 +60,6 @@ def _whole(here: lake.Lake) -> dict[str, Any]:
     return state
 
 
-@pytest.mark.timeout(300)
 def test_a_sum_is_constant_in_every_snapshot(tmp_path: Path) -> None:
     """Four processes move amounts between two tables, each killed once at another step and started again: each move is
     there once, and every snapshot that a reader takes meanwhile has the same sum.

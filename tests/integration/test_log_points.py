@@ -99,7 +99,6 @@ def append(log: EmbeddedLog, name: str, values: list[bytes], partition: int = 0)
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_killed_while_a_topic_changes(tmp_path: Path) -> None:
     """The change is there or is not; asked again it is done, and no other topic has noticed. A topic that is made anew
     has nothing of the old one, commits of groups neither: they would go over its first records."""

@@ -20,7 +20,7 @@ from tests.kit.services import EmbeddedLog, EmbeddedMqtt
 from tests.kit.tls_chain import identities, landed
 from tests.kit.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.long
 
 IDLE = 200
 

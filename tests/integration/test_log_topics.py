@@ -130,7 +130,6 @@ def _may_make_topics(servers: str) -> bool:
 
 @pytest.mark.real
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_missing_rights_are_named(rights: tuple[str, Any], tmp_path: Path) -> None:
     """Topic and operation, for what is created, asked, written and read; and a bridge that starts without one ends."""
     servers, admin = rights

@@ -29,7 +29,6 @@ def starts(servers: str) -> list[int]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_what_has_landed_goes_and_nothing_else(tmp_path: Path) -> None:
     """Bridge and worker are killed on a log that has lost its beginning; each row lands once."""
     with embedded_services(tmp_path) as services:
@@ -73,7 +72,6 @@ def small_log(directory: Path, bytes_max: int) -> Iterator[tuple[EmbeddedLog, Sh
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_a_full_log_keeps_what_has_not_landed(tmp_path: Path) -> None:
     """Without a worker the log fills up to `bytes_max`: it says so, devices keep what comes, and nothing is deleted;
     with the worker back everything lands once."""
@@ -95,7 +93,6 @@ def test_a_full_log_keeps_what_has_not_landed(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_what_a_limit_of_the_user_deletes_is_counted_and_told(tmp_path: Path) -> None:
     """`retention.bytes` on the topic of batches deletes what the worker has not had: log and worker say how much, that
     is what the lake lacks, and all else lands once."""

@@ -83,7 +83,6 @@ def _deleted(admin: KafkaAdminClient, group: str) -> bool:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_bridges_come_and_go_and_about_one_in_n_shards_move(services: Services, tmp_path: Path) -> None:
     """1, 2, 3 bridges, then kill -9 of one and SIGTERM of another; only what must move moves, and rows go on."""
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
@@ -130,7 +129,6 @@ def test_weights_share_out_the_shards(services: Services, tmp_path: Path) -> Non
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_two_bridges_own_a_shard_for_a_moment_and_a_paused_bridge_wakes(services: Services, tmp_path: Path) -> None:
     """SIGSTOP beyond its session, another takes over, SIGCONT with messages and appends still in its hands."""
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
@@ -229,7 +227,6 @@ def test_group_offsets_reset(services: Services, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_bridges_and_workers_are_started_and_ended_at_random(services: Services, tmp_path: Path, seed: int) -> None:
     """Three bridges and three workers; each step ends or starts one of them, by kill -9 or SIGTERM."""
     choices = random.Random(seed)

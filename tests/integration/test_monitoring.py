@@ -63,7 +63,6 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_prometheus_takes_what_the_page_shows(folder: Path) -> None:
     """Its configuration names the rules that were fetched; the rows of this stack were in the metrics."""
     configuration = yaml.safe_load((folder / "prometheus.yml").read_text())

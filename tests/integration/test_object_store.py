@@ -371,7 +371,6 @@ def test_many_writers(store: Moto, place: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_faults(proxy: FaultProxy, store: Moto, place: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Errors, slow answers, resets, and puts whose answers are lost: each transaction is there once all the same."""
     monkeypatch.setenv("AWS_ENDPOINT_URL", store.endpoint)

@@ -20,7 +20,6 @@ KAFKA = "$ edgewater kafka up"
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "page",
     [pytest.param(page, marks=[pytest.mark.real] if KAFKA in page.read_text("utf-8") else []) for page in PAGES],

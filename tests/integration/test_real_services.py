@@ -20,8 +20,6 @@ from tests.kit.required import requires
 from tests.kit.services import Kafka
 from tests.kit.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.timeout(300)
-
 
 def create_topic(servers: str, name: str, replicas: int = 1) -> None:
     """A topic of one partition."""

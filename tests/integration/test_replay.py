@@ -154,7 +154,6 @@ def test_a_file_arrives_once(tmp_path: Path, embedded_mqtt: Any, responder: Ackn
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_a_crash_at_any_point_loses_and_doubles_nothing(
     tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger
 ) -> None:

@@ -98,7 +98,6 @@ def _check(chain: ShardsChain, lost: Seqs) -> int:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("stopped", [True, False], ids=["processes-stopped", "processes-running"])
 def test_log_rewound_and_grown_again(stopped: bool, tmp_path: Path) -> None:
     """Batches are gone that the checkpoints and the lake are beyond, and by the time bridge and worker look the log is
@@ -140,7 +139,6 @@ def test_log_rewound_and_grown_again(stopped: bool, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_log_rewound_and_its_shard_tables_with_it(tmp_path: Path) -> None:
     """The topic of the tables is as it was before a move, the batches are not, and no bridge remembers: the table is
     written again, as the markers have it, and shards move again. (`test_bridge_mover` has bridges that remember.)"""

@@ -122,7 +122,6 @@ def _plant(directory: Path) -> Iterator[Plant]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_old_and_new_versions_of_a_function_share_a_table(tmp_path: Path) -> None:
     """A column comes, whole numbers become fractions, and every row of both versions is there as it was sent."""
     old, new = FUNCTION.format(rows=OLD_ROWS, row=OLD), FUNCTION.format(rows=NEW_ROWS, row=NEW)

@@ -25,7 +25,6 @@ CRASHES = {
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_partitions_are_added_under_load_while_bridge_and_worker_are_killed(services: Services, tmp_path: Path) -> None:
     """The bridge dies between OUT and IN and around both, the worker at any moment; about 1/n of the shards move."""
     crashes = CRASHES[services.kind]
@@ -60,7 +59,6 @@ def test_partitions_are_added_under_load_while_bridge_and_worker_are_killed(serv
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_a_paused_bridge_wakes_after_its_shards_moved_and_weights_even_the_fleet_out(tmp_path: Path) -> None:
     """One of two bridges is stopped (SIGSTOP) while the other moves every shard to one partition; awake, it follows and
     harms nothing. `balance` then brings the heaviest partition near the mean, with two workers, one of them killed. A

@@ -25,7 +25,6 @@ HOPS = [
 
 
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_a_batch_is_followed_from_the_function_to_the_lake(tmp_path: Path, executed: None) -> None:
     """Each part sends its spans of one trace, in order of time; all keep the same half of the traces; and a row says
     which trace is its own."""

@@ -85,7 +85,6 @@ class Device(Product):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_times_in_the_lake_are_right_or_marked(tmp_path: Path) -> None:
     """Rows that waited for the clock, over a kill, land with right times; what went out before has its mark, is in no
     minute, and becomes right by a join."""
@@ -139,7 +138,6 @@ def test_times_in_the_lake_are_right_or_marked(tmp_path: Path) -> None:
             ]
 
 
-@pytest.mark.timeout(300)
 def test_killed_at_any_point_of_a_correction(tmp_path: Path, embedded_mqtt: Server) -> None:
     """Killed while it remembers, corrects or gives up waiting: each row arrives once, right or marked."""
     url = f"mqtt://127.0.0.1:{embedded_mqtt.port}"

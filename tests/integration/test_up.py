@@ -74,7 +74,6 @@ def up(tmp_path: Path) -> Iterator[Running]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
     up: Running, tmp_path: Path, embedded_mqtt: EmbeddedMqtt, record_property
 ) -> None:
@@ -183,7 +182,6 @@ def test_a_function_that_fails_is_told_until_it_works(up: Running, tmp_path: Pat
 
 
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_saved_files_are_loaded_again_and_broken_ones_are_not(up: Running, tmp_path: Path) -> None:
     """A function and a job, without an end of `up`: rows show which version runs."""
     boiler, job = tmp_path / "boiler.py", tmp_path / "hot.py"
@@ -212,7 +210,6 @@ def test_saved_files_are_loaded_again_and_broken_ones_are_not(up: Running, tmp_p
 
 
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_a_part_that_dies_is_started_again_and_a_killed_up_takes_all_with_it(up: Running) -> None:
     """`status` fails while the bridge is gone and says so; it tells of the restart; kill -9 of `up` leaves nothing,
     and the next one starts at once: now with an identity, so that devices come in by TLS, its own parts as before."""

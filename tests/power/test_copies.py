@@ -67,7 +67,6 @@ def _landed_once(chain: Chain, *spools: Path) -> int:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_a_cloned_device(tmp_path: Path) -> None:
     """The image of a running device is started beside it under its name."""
     with embedded_services(tmp_path) as services, running_chain(services, tmp_path, [DEVICE]) as chain:
@@ -96,7 +95,6 @@ def test_a_cloned_device(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 def test_a_restored_spool(tmp_path: Path) -> None:
     """A device goes on, then gets an old image of its disk back."""
     with embedded_services(tmp_path) as services, running_chain(services, tmp_path, [DEVICE]) as chain:

@@ -44,7 +44,6 @@ def _says_full(status: Callable[[], dict[str, Any] | None], who: str) -> str:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_full_disks_of_spool_log_and_lake(
     tmp_path: Path, mounted: Callable[[Path, str], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:

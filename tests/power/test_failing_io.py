@@ -60,7 +60,6 @@ def test_the_log_at_every_call(disks: Path, number: int, *, once: bool) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(("number", "once"), HOW)
 def test_the_lake_at_every_call(disks: Path, number: int, *, once: bool) -> None:
     """Preparing, deciding, applying, publishing on a local disk."""

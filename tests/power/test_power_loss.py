@@ -160,7 +160,6 @@ def test_each_sync_of_the_spool_is_needed(disks: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_each_sync_of_the_log_is_needed(disks: Path) -> None:
     """Without any one of them something acknowledged is lost, or half a thing is seen."""
     print(f"figure: log:\n{_each_is_needed(LogWorld, disks, 3, 60, 4, 40)}")
