@@ -30,6 +30,7 @@ from typing import Any
 from edgewater.certificates.identity import client_context
 from edgewater.clock import SystemClock
 from edgewater.errors import EdgewaterError, SettingsError, StopError
+from edgewater.last_good import locate
 from edgewater.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.protocol import acknowledgements, topics
 from edgewater.status import StatusFile
@@ -75,7 +76,7 @@ def sources_of(files: Sequence[str], builtins: str) -> list[Source]:
 
 
 def _content(source: Source) -> int:
-    return hash(Path(source.path).read_bytes())
+    return hash(locate(Path(source.path)).read_bytes())
 
 
 class Agent:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from .errors import SettingsError
+from .last_good import locate
 from .typed_text import decoded
 
 __all__ = ["TomlFile"]
@@ -54,13 +55,14 @@ class TomlFile:
 
 
 def _read(path: Path) -> bytes:
+    source = locate(path)
     try:
-        size = path.stat().st_size
+        size = source.stat().st_size
         if size > FILE_BYTES_MAX:
             raise SettingsError(
                 f"settings file {path} has {size} bytes, more than {FILE_BYTES_MAX}; is it the right file?"
             )
-        return path.read_bytes()
+        return source.read_bytes()
     except FileNotFoundError:
         raise SettingsError(f"settings file {path} does not exist; check the path") from None
     except IsADirectoryError:

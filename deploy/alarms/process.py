@@ -23,6 +23,7 @@ from deploy.stack.device_figures import with_all_devices
 from deploy.stack.status_document import observe
 from deploy.stack.status_files import look, opened_lake
 from edgewater.errors import RetryError, SettingsError
+from edgewater.last_good import locate
 from edgewater.status import StatusFile
 from lake.commits import Commits
 from lake.register import ALL, known_devices, register_version, registered
@@ -69,7 +70,7 @@ class AlarmProcess:
         self._stored = StoredMemory(lake, ALARMS_JOB)
         self._sender = Sender()
         self._silences = Silences()
-        self._stamp = file.stat().st_mtime_ns
+        self._stamp = locate(file).stat().st_mtime_ns
         self.rules = Rules(file)
         self._mistake = ""
         self._is_loaded = False
@@ -213,7 +214,7 @@ class AlarmProcess:
 
     def _has_new_rules(self) -> bool:
         try:
-            before, self._stamp = self._stamp, self._file.stat().st_mtime_ns
+            before, self._stamp = self._stamp, locate(self._file).stat().st_mtime_ns
             if before == self._stamp:
                 return False
             self.rules, self._mistake = Rules(self._file), ""

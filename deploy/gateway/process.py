@@ -19,6 +19,7 @@ from deploy.stack.stack import client_host
 from deploy.web_server import WebServer, listening
 from edgewater.certificates.identity import server_context, stamp_of
 from edgewater.errors import SettingsError
+from edgewater.last_good import locate
 from edgewater.listening import host_port, is_loopback
 from edgewater.mqtt_url import parse_mqtt_endpoints
 from edgewater.status import StatusFile
@@ -72,7 +73,7 @@ async def _serve(
         if identity and stamp != (stamp := stamp_of(identity)):
             server.part_with_all()
         try:
-            if rules and saved != (saved := rules.stat().st_mtime_ns):  # noqa: ASYNC240 - a small local file
+            if rules and saved != (saved := locate(rules).stat().st_mtime_ns):
                 gateway.rules, problem = read_rules(rules), ""
         except (SettingsError, OSError) as error:
             if problem != (problem := f"{error}; the rules before go on"):

@@ -7,6 +7,7 @@ machine decides itself - its log, the names of its parts - may not be in the fil
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -16,8 +17,10 @@ from edgewater.sections import SECTIONS, declaration
 from edgewater.settings import load, names_read
 from edgewater.toml_file import TomlFile
 
-__all__ = ["Configuration", "as_environment"]
+__all__ = ["ALARM_TABLES", "Configuration", "as_environment"]
 
+ALARM_TABLES = ("alarms", "results", "home_assistant")
+"""The tables that give the alarms process something to do."""
 _PARTS = ("mqtt", "log", "bridge", "worker", "mapping", "agent")
 _OWN_LOG = (
     "`edgewater up` runs a log of its own; leave this out, or run the parts by themselves with your Kafka "
@@ -31,6 +34,7 @@ _REFUSED = {
     "edgewater up {value}",
 }
 _OWN_NAMES = ("name", "run_dir")
+_USUAL_FILE = "edgewater.toml"
 
 
 def as_environment(section: str, settings: Mapping[str, object]) -> dict[str, str]:
@@ -65,7 +69,7 @@ class Configuration:
     @property
     def alarms(self) -> bool:
         """Whether it says what is an alarm, or what else goes out."""
-        return any(self._tables.get(name) for name in ("alarms", "results", "home_assistant"))
+        return any(self._tables.get(name) for name in ALARM_TABLES)
 
     @property
     def own_broker(self) -> bool:
@@ -108,6 +112,17 @@ class Configuration:
             f"{self._place(section)}: `edgewater up` runs none; this section is for others"
             for section in ("mosquitto", "kafka")
             if section in self._tables
+        ]
+
+    def unused_files(self, directory: Path) -> list[str]:
+        """Return a warning for each `edgewater.toml` in the current folder or in `directory` that is not in use."""
+        files = {os.path.realpath(file): file for file in (directory / _USUAL_FILE, Path(_USUAL_FILE))}
+        if self.file is not None:
+            files.pop(os.path.realpath(self.file), None)
+        return [
+            f"{file} is not used; to apply it, start `edgewater up` with --config {shlex.quote(str(file))}"
+            for file in files.values()
+            if os.path.isfile(file)
         ]
 
     def _place(self, section: str, name: str = "") -> str:

@@ -28,6 +28,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from edgewater import last_good
 from edgewater.backoff import Backoff
 from edgewater.cli.cli_errors import printable
 from edgewater.errors import StopError
@@ -138,6 +139,8 @@ class Supervisor:
         self, run_dir: Path, on_event: Callable[[str], None] = _log.warning, on_check: Callable[[], None] | None = None
     ) -> None:
         self.run_dir = run_dir
+        self.copies_dir = run_dir.absolute() / "last-good"
+        """The copies of the user's files that the children read, in a folder for each (`edgewater/last_good.py`)."""
         self.services: dict[str, Service] = {}
         self._on_event = on_event
         self._on_check = on_check
@@ -167,6 +170,7 @@ class Supervisor:
 
     def _spawn(self, service: Service) -> None:
         service.started_at_s = time.monotonic()
+        copies = {last_good.VARIABLE: str(self.copies_dir / service.name)}
         with _uninterrupted(), self.log_path(service.name).open("ab") as log:
             service.log_start = log.tell()
             service.process = subprocess.Popen(
@@ -174,7 +178,7 @@ class Supervisor:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env={**os.environ, "PYTHONUNBUFFERED": "1", **service.environment},
+                env={**os.environ, "PYTHONUNBUFFERED": "1", **copies, **service.environment},
                 # A Ctrl-C in the terminal reaches the supervisor only, which then ends the children in order.
                 start_new_session=True,
                 preexec_fn=ends_with_us(),  # noqa: PLW1509 - the supervisor has no threads

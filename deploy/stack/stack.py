@@ -15,8 +15,10 @@ START_TIMEOUT_S.
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import os
+import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -90,6 +92,7 @@ class Stack:
         self.lock = DirectoryLock(self.directory)
         try:
             forget_earlier(self.supervisor.run_dir, self._told)
+            self._remove_copies()
         except BaseException:
             self.lock.close()
             raise
@@ -102,7 +105,13 @@ class Stack:
             self.supervisor.end_all()
         finally:
             if self.lock is not None:
-                self.lock.close()
+                with contextlib.closing(self.lock), contextlib.suppress(OSError):  # The next start tries again.
+                    self._remove_copies()
+
+    def _remove_copies(self) -> None:
+        """Remove the copies of the user's files. They may contain passwords, and must not outlive their run."""
+        with contextlib.suppress(FileNotFoundError):
+            shutil.rmtree(self.supervisor.copies_dir)
 
     def start(
         self,

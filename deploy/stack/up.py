@@ -4,9 +4,9 @@ Steps, in order: lock the directory; start broker, log, bridge and worker, then 
 and the agent; say where everything is; then keep it running, and print what happens: a part that ended and was started
 again, an alarm, a function that fails. Started again on the same directory it goes on where it stopped.
 
-**Delivery**: nothing is kept here but ports; every part may be killed at any moment, this process too (the kernel tells
-its children to end). **Bounds**: those of `service_supervisor.py`; LOADING_TIMEOUT_S for function files; one line an
-event.
+**Delivery**: nothing is kept here but ports and the copies of `saved_files.py`; every part may be killed at any moment,
+this process too (the kernel tells its children to end). **Bounds**: those of `service_supervisor.py`; LOADING_TIMEOUT_S
+for function files; one line an event.
 """
 
 from __future__ import annotations
@@ -30,11 +30,8 @@ from deploy.gateway.part import start_gateway
 from edgewater.errors import EdgewaterError, StopError, quoted
 from edgewater.mqtt_url import MQTT_PORT
 from edgewater.protocol.names import check_device, device_name
-from edgewater.sections import declaration
-from edgewater.settings import load
 from edgewater.status import StatusFile
 from edgewater.terminal import escaped_lines
-from lake.maintenance.retention import parsed_retention
 
 from .configuration import Configuration
 from .directory import any_free_ports, choose_port, port_taken
@@ -44,8 +41,10 @@ from .news import News
 from .part_logs import log_line
 from .saved_files import SavedFiles
 from .service_supervisor import MOMENT_S
+from .settings_check import load_sections
 from .stack import START_TIMEOUT_S, Addresses, Stack, is_loopback
 from .up_options import UpOptions, sorted_files, worker_names
+from .watched_files import FunctionFile, JobFile, SettingsFile
 
 __all__ = ["Up", "UpOptions", "worker_names"]
 
@@ -56,7 +55,6 @@ _PAUSE_S = 0.2
 _INTERRUPTED = 130
 _FAILURE_CHARACTERS_MAX = 500
 _NEEDED = ("amqtt", "kafka", "faust", "pyarrow", "deltalake", "duckdb")
-_SECTIONS = ("mqtt", "log", "bridge", "worker", "agent")
 _INGESTION = ("mqtt", "log", "bridge", "worker")
 """The services that rows from any device pass through. Once `up` runs, no other service can end it."""
 _USUAL_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
@@ -84,8 +82,7 @@ class Up:
         self._out = out or sys.stdout
         self._configuration = Configuration(options.config)
         self._not_followed = self._configuration.check()
-        settings = {section: load(declaration(section), section, file=options.config) for section in _SECTIONS}
-        parsed_retention(settings["worker"].retention)
+        settings = load_sections(options.config)
         self._mqtt: MqttSettings = settings["mqtt"]
         self._log_port: int | None = settings["log"].port if self._configuration.says("log", "port") else None
         self._agent_settings = settings["agent"]
@@ -168,6 +165,10 @@ class Up:
         kept = stack.lock.ports()
         for line in self._not_followed:
             self._say(line)
+        for line in self._configuration.unused_files(options.directory):
+            self._event(f"warning: {line}")
+        if options.config is not None:
+            self._saved.watch(SettingsFile(options.config, stack.supervisor))
         if not is_loopback(self._http_host):
             self._event(
                 f"warning: listening at {self._http_host}: every machine that reaches it may call functions over HTTP, "
@@ -220,7 +221,7 @@ class Up:
             stack.supervisor.wait_ready("worker", START_TIMEOUT_S)  # it makes the lake
         names = worker_names(options.jobs)
         for name, file in zip(names, options.jobs, strict=True):
-            self._saved.watch(name, "jobs", [file])
+            self._saved.watch(JobFile(file, stack.supervisor, [name]))
             stack.start_job(name, file)
         names += self._start_by_file(stack)
         for name in names:
@@ -262,7 +263,8 @@ class Up:
 
     def _start_agent(self, http_port: int) -> None:
         stack = self._stack
-        self._saved.watch(f"agent-{self._device}", "functions", self.options.functions)
+        for file in self.options.functions:
+            self._saved.watch(FunctionFile(file, stack.supervisor, [f"agent-{self._device}"]))
         self._agent = stack.start_agent(
             self._device,
             [*map(str, self.options.functions), "--http-host", self._http_host, "--http-port", str(http_port)],

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError, quoted
+from edgewater.last_good import locate
 
 __all__ = ["BACKLOG_MAX", "HttpPorts", "HttpSettings", "listening_socket", "may_have_app", "url_of"]
 
@@ -44,7 +45,7 @@ class HttpSettings:
 def may_have_app(path: str) -> bool:
     """Whether the text of a function file gives the name app or application to something."""
     try:
-        return _NAMES_APP.search(Path(path).read_bytes()) is not None
+        return _NAMES_APP.search(locate(Path(path)).read_bytes()) is not None
     except OSError:
         return False
 

@@ -22,12 +22,22 @@ from typing import Any
 
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, StopError
+from edgewater.last_good import compile_source, locate
 from edgewater.protocol.names import check_function
 
 from .api import Declaration, declaration_of
 from .chains import cycle_text
 
-__all__ = ["FILE_BYTES_MAX", "Declared", "Program", "check_syntax", "load_builtin", "load_file", "load_module"]
+__all__ = [
+    "FILE_BYTES_MAX",
+    "Declared",
+    "Program",
+    "check_syntax",
+    "load_builtin",
+    "load_file",
+    "load_module",
+    "version_of",
+]
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
 _APP_NAMES = ("app", "application")
@@ -71,7 +81,8 @@ class Program:
         return {name: declared.declaration for name, declared in self.functions.items()}
 
 
-def _version(source: bytes) -> bytes:
+def version_of(source: bytes) -> bytes:
+    """Return the version that identifies a function file with this content."""
     return hashlib.sha256(source).digest()[: limits.FUNCTION_VERSION_BYTES]
 
 
@@ -101,7 +112,7 @@ def _program(module: types.ModuleType, source: bytes, where: str) -> Program:
     found |= _application(module, found)
     if not found:
         raise RejectError(_NOTHING_DECLARED.format(where))
-    program = Program(found, _version(source))
+    program = Program(found, version_of(source))
     if circle := cycle_text(program.declarations):
         raise RejectError(f"{where}: {circle}")
     return program
@@ -120,11 +131,12 @@ def _nearest(path: Path) -> str:
 
 
 def _read(path: Path) -> bytes:
+    source = locate(path)
     try:
-        size = path.stat().st_size
+        size = source.stat().st_size
         if size > FILE_BYTES_MAX:
             raise LimitError(f"function file {path} bytes", size, FILE_BYTES_MAX, "keep data in files of its own")
-        return path.read_bytes()
+        return source.read_bytes()
     except FileNotFoundError:
         raise StopError(f"function file {path} does not exist; {_nearest(path)}") from None
     except OSError as error:
@@ -168,7 +180,7 @@ def load_file(path: Path) -> Program:
     module.__file__ = str(path)
     sys.modules[module.__name__] = module
     with _run_returns():
-        exec(compile(source, str(path), "exec", dont_inherit=True), vars(module))  # noqa: S102 - running the user's file is what this is for
+        exec(compile_source(source, path), vars(module))  # noqa: S102 - running the user's file is what this is for
     return _program(module, source, str(path))
 
 

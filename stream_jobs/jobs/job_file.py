@@ -15,6 +15,7 @@ import types
 from pathlib import Path
 
 from edgewater.errors import EdgewaterError, RejectError, StopError
+from edgewater.last_good import compile_source, locate
 from edgewater.limits import MIB
 from edgewater.typed_text import decoded
 from lake.layout import check_table_name
@@ -63,13 +64,14 @@ def load_module(file: Path) -> types.ModuleType:
 
 
 def _read(file: Path) -> bytes:
+    source = locate(file)
     try:
-        size = file.stat().st_size
+        size = source.stat().st_size
         if size > FILE_BYTES_MAX:
             raise StopError(
                 f"job file {file} has {size} bytes, the most is {FILE_BYTES_MAX}; keep data in files of its own"
             )
-        return file.read_bytes()
+        return source.read_bytes()
     except FileNotFoundError:
         raise StopError(f"job file {file} does not exist; check the path") from None
     except OSError as error:
@@ -99,7 +101,7 @@ def _executed(file: Path, source: bytes) -> types.ModuleType:
     module.__file__ = str(file)
     sys.modules[module.__name__] = module
     try:
-        exec(compile(source, str(file), "exec", dont_inherit=True), vars(module))  # noqa: S102 - the user's file
+        exec(compile_source(source, file), vars(module))  # noqa: S102 - the user's file
     except (Exception, SystemExit) as error:
         raise StopError(_said(file, error)) from error
     return module

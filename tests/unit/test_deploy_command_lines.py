@@ -42,7 +42,6 @@ def services_of_up(folder: Path, settings: str, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(supervisor, "status", lambda _name: {"functions": [{"version": "00"}]})
     with up._stack:
         up._start()
-    up._saved.close()
     return supervisor.services
 
 

@@ -1,0 +1,143 @@
+"""Neither a broken save nor a failing optional service stops the rows of a real `edgewater up`."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import lake
+from deploy.stack.service_supervisor import FAILURES_MAX
+from tests.kit.forked import run
+from tests.kit.processes import edgewater
+from tests.kit.running_stack import Running
+from tests.kit.wait import until
+
+pytestmark = pytest.mark.long
+
+FUNCTION = """\
+from pathlib import Path
+from edgewater import every
+
+@every(0.1)
+def boiler():
+    return {"temperature": float(Path(__file__).with_name("sensor").read_text())}
+"""
+JOB = """\
+from edgewater import Job
+import job_helper
+
+job = Job("copy")
+
+@job.step(stream="readings", table="copied")
+def copy(rows):
+    return rows
+"""
+SETTINGS = """\
+[[mappings]]
+name = "house"
+preset = "number"
+
+[[alarms]]
+name = "{name}"
+reading = "temperature"
+above = 80
+to = "log"
+
+[to.log]
+file = "{folder}/alarms.jsonl"
+"""
+FAILS_OUTSIDE_ITS_CHECK = "import os\nassert '.check' in os.environ['EDGEWATER_LAST_GOOD_DIR'], 'the port is busy'\n"
+
+
+@pytest.fixture
+def up(tmp_path: Path) -> Iterator[Running]:
+    files = {"boiler.py": FUNCTION, "copy_job.py": JOB, "plant.toml": SETTINGS.format(name="hot", folder=tmp_path)}
+    for name, text in (files | {"sensor": "1", "job_helper.py": ""}).items():
+        (tmp_path / name).write_text(text)
+    function, job, settings = (str(tmp_path / name) for name in files)
+    running = Running(tmp_path / "data", function, job, "--config", settings, "--device", "pi", "--mqtt-port", "0")
+    try:
+        yield running.start()
+    finally:
+        running.product.kill()
+
+
+def measure(up: Running, value: int, table: str) -> None:
+    """Set the sensor to a new value, and wait until `table` has it."""
+    (up.directory.parent / "sensor").write_text(str(value))
+
+    def has_row() -> bool:
+        with lake.open(up.directory / "lake") as tables:
+            sql = f"SELECT 1 FROM {table} WHERE value = {value}"
+            return table in tables.snapshot().tables and bool(tables.query(sql).dicts())
+
+    until(has_row, what=f"{value} in {table}")
+
+
+def wait_for_line(up: Running, words: str) -> None:
+    until(lambda: words in up.said or not up.product.alive, what=words)
+    assert up.product.alive, up.said
+
+
+def kill(up: Running, *names: str) -> None:
+    for name in names:
+        os.kill(json.loads((up.directory / "run" / f"{name}.json").read_text())["pid"], signal.SIGKILL)
+
+
+def test_services_killed_after_broken_saves_come_back_with_the_last_good_versions(up: Running, tmp_path: Path) -> None:
+    (tmp_path / "plant.toml").write_text(
+        SETTINGS.format(name="too hot", folder=tmp_path) + "[log]\ndir = '/dev/null'\n"
+    )
+    wait_for_line(up, "restart `edgewater up` to apply the changes to [log] dir")
+    (tmp_path / "plant.toml").write_text("[[alarms\n")
+    (tmp_path / "boiler.py").unlink()
+    (tmp_path / "copy_job.py").write_text("raise ValueError('half done')\n")
+    for words in ("plant.toml:1: this is not TOML", "boiler.py does not exist", "copy_job.py:1: ValueError: half done"):
+        wait_for_line(up, words)
+
+    services = ("mqtt", "log", "bridge", "worker", "gateway", "worker-copy_job", "mapping", "alarms", "agent-pi")
+    kill(up, *services)
+    for name in services:
+        wait_for_line(up, f"{name} runs again")
+    measure(up, 90, "copied")
+    sent = tmp_path / "alarms.jsonl"
+    until(lambda: sent.exists() and "too hot" in sent.read_text(), what="the alarm of the last good rules")
+
+    assert up.interrupt() == 0
+    assert not (up.directory / "run" / "last-good").exists()
+    again = run(edgewater("up", "--dir", up.directory, "--config", tmp_path / "plant.toml"))
+    assert (again.returncode, "this is not TOML" in str(again.stderr)) == (1, True)
+
+
+def test_versions_that_fail_only_in_their_service_are_rolled_back(up: Running, tmp_path: Path) -> None:
+    (tmp_path / "boiler.py").write_text(FAILS_OUTSIDE_ITS_CHECK + FUNCTION)
+    (tmp_path / "copy_job.py").write_text(FAILS_OUTSIDE_ITS_CHECK + JOB)
+    wait_for_line(up, "boiler.py was saved, and cannot be loaded: AssertionError: the port is busy")
+    wait_for_line(up, "copy_job.py was saved, and cannot be loaded: worker-copy_job ended with exit status 1")
+    measure(up, 2, "copied")
+
+
+def test_job_that_keeps_failing_is_a_problem_while_rows_continue_and_then_catches_up(
+    up: Running, tmp_path: Path
+) -> None:
+    (tmp_path / "job_helper.py").write_text("raise OSError('the database is away')\n")
+    kill(up, "worker-copy_job")
+
+    def restarts() -> int:
+        assert up.product.alive, up.said
+        services = json.loads((up.directory / "run" / "up.json").read_text())["services"]
+        return next(int(service["restarts"]) for service in services if service["name"] == "worker-copy_job")
+
+    until(lambda: restarts() > FAILURES_MAX, what="more retries than a needed service gets")
+    measure(up, 3, "readings")
+    code, document = up.status()
+    assert code == 1
+    assert any("worker-copy_job keeps failing" in line and "database is away" in line for line in document["problems"])
+    (tmp_path / "job_helper.py").write_text("")
+    measure(up, 3, "copied")
+    until(lambda: up.status()[0] == 0, what="the problem to clear")
