@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from edgewater.errors import RejectError
+from lake.names.references import is_missing_name_error
 from lake.quoting import identifier, literal
 from lake.snapshot import Snapshot
 
@@ -73,7 +74,10 @@ class Asked:
                     self._take(alarm, answer_of(snapshot, alarm, known, now), now)
                     self.problems.pop(alarm.name, None)
                 except RejectError as error:
-                    self.problems[alarm.name] = f"alarm {alarm.name}: {error}"
+                    if is_missing_name_error(snapshot, alarm.sql, error):
+                        self.problems.pop(alarm.name, None)
+                    else:
+                        self.problems[alarm.name] = f"alarm {alarm.name}: {error}"
                 self._due_s[alarm.name] = began_s + max(alarm.every_s, 10 * (time.monotonic() - began_s))
         return [one for one, last in self._true.values() if _is_raised(one, last)]
 

@@ -40,6 +40,7 @@ from .home_assistant import HomeAssistant
 from .limits import Limits
 from .messages import Messages
 from .results import ROWS_MAX, SENT_ROWS, Results
+from .rule_names import RuleNameWatch
 from .rules import HOME_ASSISTANT, Rules
 from .sending import Sender
 from .silences import Silences, deaf_parts
@@ -262,11 +263,13 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
     status, fields = StatusFile(run_dir, "alarms"), dict[str, Any]()
     with opened_lake(directory, create=run_dir is not None) as lake:
         process = AlarmProcess(file, directory, lake)
+        names = RuleNameWatch(lake, lambda: process.rules)
+        names.start()
         failed_s = None
         while not stopping.is_set():
             try:
                 process.look()
-                failed_s, fields = None, process.fields()
+                failed_s, fields = None, process.fields() | names.fields()
                 status.write(**fields, state="waiting" if fields["waiting_for"] else "running")
                 for _ in range(_LOOKS):
                     if stopping.wait(INTERVAL_S / _LOOKS) or process.has_news():
@@ -281,6 +284,7 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
                 if lasts:
                     status.write(**fields, state="waiting")
                 stopping.wait(INTERVAL_S if lasts else INTERVAL_S / _LOOKS)
+        names.close()
         process.close()
     status.write(state="stopped")
     return 0

@@ -18,6 +18,7 @@ from typing import Any
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from lake.names.references import is_missing_name_error
 from lake.query.engine import run
 from lake.query.shapes import write_json
 from lake.quoting import identifier, literal
@@ -28,12 +29,17 @@ from .declared import Result
 from .messages import Message, Messages
 from .receivers import SENT
 
-__all__ = ["ROWS_MAX", "SENT_ROWS", "Results"]
+__all__ = ["ROWS_MAX", "SENT_ROWS", "Results", "select_result"]
 
 _log = logging.getLogger("edgewater.alarms")
 
 SENT_ROWS = "edgewater_sent"
 ROWS_MAX = 20_000
+
+
+def select_result(result: Result) -> str:
+    """Return a query for all rows that `result` sends."""
+    return f"FROM {identifier(result.table)} WHERE ({result.where}\n)"
 
 
 class Results:
@@ -57,7 +63,8 @@ class Results:
         try:
             rows, is_all = self._unsent(snapshot)
         except RejectError as error:
-            self.problem, rows, is_all = f"results of {table}: {error}", [], True
+            is_warning = is_missing_name_error(snapshot, select_result(self._result), error)
+            self.problem, rows, is_all = "" if is_warning else f"results of {table}: {error}", [], True
         else:
             self.problem = ""
         self._seen = state if is_all else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import getpass
 import secrets
+import sys
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -81,13 +82,18 @@ def _check(arguments: argparse.Namespace) -> int:
 
 def _test(arguments: argparse.Namespace) -> int:
     from deploy.alarms.past import past_alarms
+    from deploy.alarms.rule_names import list_rule_references
     from deploy.alarms.rules import Rules
+    from edgewater.terminal import escaped
     from lake.cli.lake_command import print_table
+    from lake.names.checker import check_names
     from lake.register import known_devices, registered
 
     rules = Rules(arguments.config)
     with opened_lake(arguments.dir) as lake:
         known = known_devices(registered(lake.snapshot()))
+        for warning in check_names(lake.snapshot(), list_rule_references(rules)):
+            print(f"warning: {escaped(str(warning))}", file=sys.stderr)
         found = past_alarms(lake, rules, known, _since(arguments.since))
     rows = [
         {

@@ -13,6 +13,7 @@ from textwrap import indent
 
 from deploy.stack.directory import DIRECTORY_DEFAULT
 from edgewater.errors import StopError
+from edgewater.terminal import escaped
 
 __all__ = ["add_doctor_command"]
 
@@ -57,13 +58,16 @@ def _health(arguments: argparse.Namespace) -> int:
     from deploy.stack.status_files import look
 
     try:
-        problems = observe(look(arguments.dir, dict), None)["problems"]
+        document = observe(look(arguments.dir, dict), None)
+        problems, warnings = document["problems"], document["warnings"]
     except StopError as error:
-        problems = [str(error)]
+        problems, warnings = [str(error)], []
     if arguments.json:
-        print(json.dumps({"ok": not problems, "problems": problems}, indent=2))
+        print(json.dumps({"ok": not problems, "problems": problems, "warnings": warnings}, indent=2))
         return 1 if problems else 0
     print("\n".join(problems) if problems else f"all parts in {arguments.dir} work")
+    for warning in warnings:
+        print(f"warning: {escaped(warning['text'])}")
     print("more: edgewater status (parts), edgewater agent doctor (this device), edgewater doctor --security")
     return 1 if problems else 0
 

@@ -63,6 +63,7 @@ def overview_of(document: Mapping[str, Any]) -> dict[str, Any]:
         "directory": document["directory"],
         "state": stack.get("state", ""),
         "needs": needs_of(document),
+        "warnings": document["warnings"],
         "alarms_open": document["alarms_open"],
         "devices": devices,
         "log": {"rows_per_s": into_log},

@@ -97,3 +97,5 @@ class Evidence:
     """Not heard of for a day."""
     retention: str | None = None
     """What the worker says of how long rows are kept; None: no worker runs here."""
+    retention_unmatched: tuple[str, ...] = ()
+    """The tables in `retention` from which the worker cannot delete anything."""

@@ -16,11 +16,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from deploy.stack.status_values import Observed
+from deploy.stack.status_warnings import collect_warnings
 from edgewater.certificates import identity as identities
 from edgewater.certificates.certificate import read_holder
 from edgewater.errors import DecodeError, SettingsError, StopError
 from edgewater.listening import host_port, is_loopback
 from edgewater.mqtt_url import parse_mqtt_url
+from edgewater.unmatched_names import RETENTION_SETTING
 
 from . import local_machine
 from .anonymous_client import probe
@@ -93,6 +96,7 @@ def gather(
     now_s = time.time()
     settings_files = sorted({process.settings_file for process in processes if process.settings_file})
     worker = next((part for part in parts if part.command == "worker"), None)
+    warnings = collect_warnings(Observed(str(directory), now_s, files, alive, {}, {}))
     program = Path(__file__).parents[2]
     written = [program, *(program / room for room in _ROOMS), *_files(processes)]
     return Evidence(
@@ -112,6 +116,7 @@ def gather(
             str(one.get("device")) for one in devices if now_s - float(one.get("seen_at") or now_s) > _DAY_S
         ),
         retention=None if worker is None else worker.settings.get("retention", ""),
+        retention_unmatched=tuple(warning["name"] for warning in warnings if warning["setting"] == RETENTION_SETTING),
     )
 
 

@@ -163,6 +163,9 @@ def _privacy(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
             yield OK, f"only its owner and group can read the {folder.what} in {folder.path}", ""
     if evidence.retention == "":
         yield WEAK, "the lake keeps every row for ever", 'retention = "readings=1y" in [worker], or as long as needed'
+    elif evidence.retention_unmatched:
+        tables = ", ".join(evidence.retention_unmatched)
+        yield WEAK, f"retention has no effect for: {tables}", "correct it as `edgewater status` suggests"
     elif evidence.retention:
         yield OK, f"the lake takes rows out: {evidence.retention}", ""
     if not evidence.folders and evidence.retention is None:

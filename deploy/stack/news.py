@@ -14,6 +14,7 @@ from typing import Any
 from .alarms import AlarmWatch
 from .status_document import observe
 from .status_files import look
+from .status_warnings import WarningWatch
 from .troubles import Trouble, troubles_of
 
 __all__ = ["News", "TroubleWatch"]
@@ -94,6 +95,7 @@ class News:
         self._directory = directory
         self._alarms = AlarmWatch()
         self._troubles = TroubleWatch()
+        self._warnings = WarningWatch()
 
     def new(self, now_s: float, *, troubles: bool) -> list[str]:
         """What is to be said now; without `troubles` alarms alone, as while parts still start."""
@@ -104,4 +106,7 @@ class News:
             if now.alive.get(name)
             for alarm in self._alarms.new(name, file)
         ]
-        return lines + (self._troubles.new(observe(now, None), now_s) if troubles else [])
+        if not troubles:
+            return lines
+        document = observe(now, None)
+        return lines + self._troubles.new(document, now_s) + self._warnings.update(now, document, now_s)

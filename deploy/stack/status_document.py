@@ -1,7 +1,7 @@
 """What `edgewater status` prints as JSON: how a stack is, as one document made of the status files of its parts.
 
     {"directory", "at", "ok", "problems", "stack", "processes", "brokers", "bridges", "workers", "functions", "lake",
-     "alarms", "alarms_open", "devices"}
+     "alarms", "alarms_open", "devices", "warnings"}
 
 `observe` takes what the parts wrote (twice, for rates) and what the system says of their processes; nothing here reads
 a file or a clock. Times are Unix seconds, rates per second, sizes bytes; what nobody says is null.
@@ -19,6 +19,7 @@ from .device_figures import device_figures
 from .flow_figures import bridge_figures, broker_figures, function_figures, worker_figures
 from .part_health import problems_of, process_entry
 from .status_values import DEVICES, File, Observed, as_mappings, as_number, as_text, as_texts, as_whole
+from .status_warnings import collect_warnings
 from .troubles import troubles_of
 
 __all__ = ["observe"]
@@ -47,6 +48,7 @@ def observe(now: Observed, before: Observed | None) -> dict[str, Any]:
         "at": now.at_s,
         "ok": False,
         "problems": problems,
+        "warnings": collect_warnings(now),
         "stack": _stack(stack, running=running),
         "processes": processes,
         "brokers": [broker_figures(name, now) for name in ordered if "last_drop" in now.files.get(name, {})],

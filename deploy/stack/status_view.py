@@ -78,12 +78,14 @@ class View:
                 words[-1] += f" for {age(document['at'] - stack['since'])}"
             places = [stack["mqtt_url"], *stack["http_urls"]]
             places += [f"log {stack['bootstrap_servers']}"] if stack["bootstrap_servers"] else []
+        warnings = [warning["text"] for warning in document["warnings"]]
         if document["ok"]:
-            words.append("all is well")
+            words.append(f"{len(warnings)} warning{'s' * (len(warnings) != 1)}" if warnings else "all is well")
         self._lines.append("   ".join(words))
         if any(places):
             self._lines.append("   ".join(escaped(place) for place in places if place))
         self._lines += [self._painted(f"problem: {escaped(text)}", _RED) for text in document["problems"]]
+        self._lines += [self._painted(f"warning: {escaped(text)}", _YELLOW) for text in warnings]
 
     def _table(self, titles: Sequence[str], rows: Sequence[Sequence[str | Cell]], right: str) -> None:
         """`right` names the columns that are aligned to the right, one letter a column: `l` or `r`."""

@@ -46,6 +46,8 @@ def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentP
 def _maintain(arguments: argparse.Namespace) -> None:
     from lake.maintenance.pace import Pace
     from lake.maintenance.retention import parsed_retention
+    from lake.names.checker import check_names
+    from lake.names.references import list_retention_references
 
     if not 0 < arguments.share <= 1:
         raise SettingsError(f"--share {arguments.share:g} is not above 0 and at most 1; give a part of the time")
@@ -54,6 +56,8 @@ def _maintain(arguments: argparse.Namespace) -> None:
     with opened_commits(arguments) as here:
         maintenance = here.maintenance(retention_s)
         here.publish()
+        for warning in check_names(here.snapshot(), list_retention_references("--retention", retention_s)):
+            print(f"warning: {escaped(str(warning))}", file=sys.stderr, flush=True)
         while True:
             pace.begin()
             try:

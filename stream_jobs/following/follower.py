@@ -24,6 +24,7 @@ from edgewater.errors import EdgewaterError, RejectError, RetryError
 from lake.changes.conditions import condition
 from lake.changes.rewriting import removed
 from lake.commits import Commits
+from lake.names.references import is_missing_name_error
 from lake.query.engine import asking
 from lake.quoting import identifier
 from lake.snapshot import Snapshot
@@ -193,7 +194,8 @@ class Follower:
                 if landed is not None and (rows := self._closed(snapshot, final, landed)):
                     found[final.table] = rows
             except RejectError as error:
-                self._tell(final.table, [f"table {final.table} waits: {error}"], put_aside=False)
+                is_warning = is_missing_name_error(snapshot, final.text, error)
+                self._tell(final.table, [] if is_warning else [f"table {final.table} waits: {error}"], put_aside=False)
         # After a power cut, rows that were seen may be missing until the log is read again.
         for windows in self._windows if landed is not None else ():
             table = windows.query.table

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogClient
 
     from .batching import Record
+    from .job_names import JobNameWatch
     from .maintenance_thread import UpkeepThread
     from .service import WorkerService
 
@@ -83,13 +84,15 @@ def _follow(settings: WorkerSettings, job: Job) -> None:
     """Run steps with a memory and written queries until a signal: they read the lake, so there is no consumer."""
     from lake.commits import open_commits
 
+    from .job_names import JobNameWatch
+
     stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
     status = StatusFile(settings.run_dir or None, settings.name)
-    with open_commits(settings.lake) as lake:
+    with open_commits(settings.lake) as lake, JobNameWatch(lake, job, parsed_retention(settings.retention)) as names:
         follower = _follower(lake, job, settings)
-        follower.run(stopping, lambda fields: status.write(job=job.name, **fields))
+        follower.run(stopping, lambda fields: status.write(job=job.name, **fields, **names.fields()))
     status.write(job=job.name, **{**follower.fields(), "state": "stopped"})
 
 
@@ -103,10 +106,17 @@ def _follower(lake: Commits, job: Job, settings: WorkerSettings) -> Follower:
 
 def _keep_queries(settings: WorkerSettings, job: Job) -> None:
     from lake.commits import open_commits
+    from lake.names.checker import check_names
     from stream_jobs.jobs.queries import keep_queries
+
+    from .job_names import list_job_query_references
 
     with open_commits(settings.lake, create=True) as lake:
         keep_queries(lake, job)
+        if not job.follows_the_lake:  # This process does not stay to check again.
+            references = list_job_query_references(job.name, (query.text for query in job.queries.values()))
+            for warning in check_names(lake.snapshot(), references):
+                _log.warning("%s", warning)
 
 
 def _run(main: Coroutine[Any, Any, int]) -> int:
@@ -192,7 +202,7 @@ class _Process:
             loop.add_signal_handler(number, self._stop.set)
         if not await self._topics():
             return 0
-        service, source, taker, upkeep, follower = self._parts()
+        service, source, taker, upkeep, follower, names = self._parts()
         collect_seldom()
         tasks = {
             asyncio.create_task(source.run(), name="log"),
@@ -205,7 +215,7 @@ class _Process:
         if failures:
             failures += taker.faults[-1:]
         _tell(failures)
-        for part in (upkeep, follower):
+        for part in (upkeep, follower, names):
             if part is not None:
                 part.close()
         if not failures:
@@ -258,13 +268,14 @@ class _Process:
         finally:
             client.close()
 
-    def _parts(self) -> tuple[WorkerService, Any, _Taker, UpkeepThread | None, FollowerThread | None]:
+    def _parts(self) -> tuple[WorkerService, Any, _Taker, UpkeepThread | None, FollowerThread | None, JobNameWatch]:
         from lake.commits import open_commits
         from lake.tables.staging import Link
         from stream_jobs.following.follower import FollowerThread
         from stream_jobs.jobs.queries import keep_queries
 
         from .faust_source import FaustSource
+        from .job_names import JobNameWatch
         from .maintenance_thread import UpkeepThread
         from .service import WorkerService
         from .trimming import Trimming
@@ -298,11 +309,15 @@ class _Process:
             if follower is not None:
                 more = follower.fields()
                 fields = {**fields, "keys": more["keys"], "failing": [*fields["failing"], *more["failing"]]}
-            self._status.write(**fields, **retention, **({"upkeep": upkeep.fields()} if upkeep else {}))
+            self._status.write(
+                **fields, **names.fields(), **retention, **({"upkeep": upkeep.fields()} if upkeep else {})
+            )
 
         upkeep, follower = None, None
         source = FaustSource(settings, job.name)
         service = WorkerService(settings, make_writer, source, report)
+        names = JobNameWatch(opened, job, self._retention_s, lambda: service.writer.counts.streams)
+        names.start()
         taker = _Taker(service)
         source.attach(taker)
         if settings.upkeep:
@@ -319,4 +334,4 @@ class _Process:
         if job.follows_the_lake:
             follower = FollowerThread(_follower(opened, job, settings), service.alarm)
             follower.start()
-        return service, source, taker, upkeep, follower
+        return service, source, taker, upkeep, follower, names

@@ -74,6 +74,8 @@ class StepResult:
     steps: set[str] = field(default_factory=set)
     failures: dict[str, tuple[int, str]] = field(default_factory=dict)
     traced: list[Header] = field(default_factory=list)
+    streams: set[str] = field(default_factory=set)
+    """The streams of all accepted batches, including those that the job does not read."""
 
 
 def run_step(
@@ -92,6 +94,7 @@ def run_step(
         for partition, items in records.items():
             deduplicate(dedups[partition], items, deduplicated)
     result = run_deduplicated(job, deduplicated, phases, appends)
+    result.streams = {batch.header.stream for batch in deduplicated.accepted if batch.header.kind is Kind.BATCH}
     if tracing.ON:
         result.traced = [one.header for one in deduplicated.accepted if one.header.kind is Kind.BATCH]
     return result

@@ -65,9 +65,13 @@ class Counts:
     dead_letters: int = 0
     skipped_rows: int = 0
     outcomes: Counter[str] = field(default_factory=Counter)
+    streams: frozenset[str] = frozenset()
+    """The streams seen in the log, about TABLES_MAX at most. Replaced, not changed, because another thread reads it."""
 
     def add(self, result: StepResult) -> None:
         """Count one step."""
+        if not result.streams <= self.streams and len(self.streams) < TABLES_MAX:
+            self.streams |= result.streams
         self.rows += result.rows
         self.batches += result.batches
         self.dead_letters += result.dead_letters

@@ -133,7 +133,7 @@ def test_a_query_and_a_table(tmp_path) -> None:
     stack = Stack(tmp_path, f'{RULE}sql = "{sql}"\ntext = "{{name}} {{value}} {{why}}"\n{worn}')
     stack.lake.write({"readings_1m": partials_from(readings(60, 80))})
     stack.process.look()
-    assert stack.process.fields()["waiting_for"].startswith("alarm worn: ")
+    assert stack.process.fields()["waiting_for"] == "", "a table that does not exist is a warning"
     stack.started().look()
     old_and_new = pa.concat_tables([readings(1, device="old", ago_s=90_000), readings(1, device="new")])
     stack.lake.write({"readings_1m": partials_from(readings(0, 0)), "worn": old_and_new})

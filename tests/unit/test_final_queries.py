@@ -9,6 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
+import pyarrow as pa
 import pytest
 
 from edgewater import Job
@@ -75,10 +76,13 @@ def test_a_query_that_fails_waits(tmp_path: Path) -> None:
         job = final("SELECT r.ts, s.name FROM readings r JOIN sites s USING (device)")
         follower = Follower(here, job, SystemClock(), lambda _: now)
         follower.look()
-        assert "sites" in follower.fields()["failing"][0]["last_error"]
-        here.write({"sites": table_of([{"device": "a", "name": "north"}])})
+        assert follower.fields()["failing"] == [], "a table that does not exist is a warning"
+        here.write({"sites": pa.table({"device": ["a"]})})
         follower.look()
-        assert here.snapshot().query("SELECT name FROM sums").dicts() == [{"name": "north"}]
+        assert "no column name" in follower.fields()["failing"][0]["last_error"]
+        here.write({"sites": pa.table({"device": ["a"], "name": ["north"]})})
+        follower.look()
+        assert here.snapshot().query("SELECT name FROM sums WHERE name IS NOT NULL").dicts() == [{"name": "north"}]
         assert follower.fields()["failing"] == []
 
 

@@ -117,7 +117,7 @@ def test_a_fault_of_edgewater_has_a_status_of_its_own(
     source.run = source.run if place == "taker" else asyncio.Event().wait
     process = worker_process._Process(WorkerSettings(), Mock())
     monkeypatch.setattr(process, "_topics", AsyncMock(return_value=True))
-    monkeypatch.setattr(process, "_parts", lambda: (taker._service, source, taker, None, None))
+    monkeypatch.setattr(process, "_parts", lambda: (taker._service, source, taker, None, None, None))
     monkeypatch.setattr(process, "_watch_orphans", lambda _: asyncio.Event().wait())
     assert asyncio.run(process.run()) == status
 

@@ -18,16 +18,16 @@ const perSecond = (rate) => num(rate, rate && rate < 10 ? 1 : 0);
 const changed = (where, key, ...children) => { if (where.dataset.key !== key) { where.dataset.key = key; fill(where, ...children); } }; // what is the same stays, with its focus
 
 live((now) => {
-  const { devices, needs = [], lake, log } = now, steps = $("#start"), partly = (now.parts || []).some((part) => part.state === "running");
+  const { devices, needs = [], warnings = [], lake, log } = now, steps = $("#start"), partly = (now.parts || []).some((part) => part.state === "running");
   const runs = now.state === "running" || (!now.state && partly), off = runs ? devices.silent + devices.with_problem : 0;
   if (now.nothing) {
     fill("#well", "Nothing runs here"); fill("#sum", now.nothing);
-    for (const id of ["#start", "#looks", "#flow", "#told", "#all"]) $(id).hidden = true;
+    for (const id of ["#start", "#looks", "#warned", "#flow", "#told", "#all"]) $(id).hidden = true;
     return;
   }
   const first = runs && !devices.known && !needs.length;
-  const heading = first ? "Edgewater runs. No device has sent anything yet." : needs.length ? count(needs.length, "thing needs", "things need") + " a look" : now.alarms_open ? count(now.alarms_open, "alarm lasts", "alarms last") : "All is well";
-  changed($("#well"), heading, needs.length || first ? heading : now.alarms_open ? h("a", { href: "alarms.html" }, heading) : [mark("well"), heading]);
+  const heading = first ? "Edgewater runs. No device has sent anything yet." : needs.length ? count(needs.length, "thing needs", "things need") + " a look" : now.alarms_open ? count(now.alarms_open, "alarm lasts", "alarms last") : warnings.length ? count(warnings.length, "warning") : "All is well";
+  changed($("#well"), heading, needs.length || first ? heading : now.alarms_open ? h("a", { href: "alarms.html" }, heading) : [mark(warnings.length ? "warn" : "well"), heading]);
   fill("#sum", first ? "This page changes by itself when the first row comes." : !runs ? { starting: "It is starting.", stopping: "It is being ended." }[now.state] || "Tables can be asked; nothing new comes. This starts it again:" :
     (off ? `${num(off)} of ${count(devices.known, "device")} ${off === 1 ? "needs" : "need"} a look.` : devices.known === 1 ? `1 device is known${now.alarms_open ? "" : ", and it needs no look"}.` : `${num(devices.known)} devices are known${now.alarms_open ? "" : ", and none needs a look"}.`) + (lake.fresh_s == null ? "" : ` A reading can be queried ${span(Math.round(lake.fresh_s * 10) * 100)} after it was measured.`));
   const ended = !runs && !["starting", "stopping"].includes(now.state);
@@ -41,6 +41,9 @@ live((now) => {
     const more = !one.device && one.text.endsWith("edgewater devices"), href = one.device ? deviceAt(one.device) : one.job ? "jobs.html" : more || one.level === "warn" ? "devices.html?state=trouble" : null;
     return h("li", {}, mark(one.level), h("h3", {}, href ? h("a", { href }, said(one.title)) : said(one.title)), h("p.soft", {}, said(one.text)), h("span.soft", {}, one.since ? when(one.since * 1000) : ""));
   }));
+
+  $("#warned").hidden = !warnings.length;
+  changed($("#warnings"), JSON.stringify(warnings), warnings.map((warning) => h("li", {}, mark("warn"), h("span", {}, said(warning.text)))));
 
   $("#flow").hidden = first || !runs;
   fill("#hops",

@@ -1,0 +1,161 @@
+"""List the tables, streams and readings that a setting or a query names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from edgewater.errors import RejectError
+from edgewater.protocol.streams import PARTIALS_SUFFIX
+from lake.query.saved import read_by, tree_of, wanted_by
+from lake.query.syntax_tree import nodes_of
+from lake.snapshot import WIDE, Snapshot
+from lake.tables.schema import KNOWN_TABLES
+
+__all__ = [
+    "Kind",
+    "Reference",
+    "is_missing_name_error",
+    "list_query_references",
+    "list_queryable_tables",
+    "list_retention_references",
+]
+
+
+class Kind(Enum):
+    """The kinds of things that a name can be required to match."""
+
+    TABLE = auto()
+    """A table or view that a query can read."""
+    EXPIRING_TABLE = auto()
+    """A table that stores rows and has a time column, as retention requires."""
+    STREAM = auto()
+    STREAM_TABLE = auto()
+    """A stream that is read from its table, as steps with a key do."""
+    READING = auto()
+    TEXT_READING = auto()
+    WIDE_COLUMN = auto()
+
+
+class Reference(NamedTuple):
+    """A name in a setting. `setting` tells the user where it is written, as in "alarm 'too hot'"."""
+
+    setting: str
+    kind: Kind
+    name: str
+    job: str = ""
+
+
+_VIEWS = (WIDE, "devices", "device_readings")
+_KIND_BY_TABLE = {
+    "readings": Kind.READING,
+    "readings_1m": Kind.READING,
+    "device_readings": Kind.READING,
+    "readings_text": Kind.TEXT_READING,
+}
+"""The tables whose column `name` holds the name of a reading."""
+_NOT_READINGS = {"device", "ts", "current_timestamp", "current_date", "current_time", "localtime", "localtimestamp"}
+
+_Node = dict[str, Any]
+
+
+def list_retention_references(setting: str, tables: Iterable[str]) -> list[Reference]:
+    """Return a reference for each table that has an age limit."""
+    return [Reference(setting, Kind.EXPIRING_TABLE, table) for table in tables]
+
+
+def list_queryable_tables(snapshot: Snapshot) -> set[str]:
+    """Return the names of all tables and views that a query can read."""
+    stored = {*snapshot.tables, *KNOWN_TABLES}
+    mergeable = [table for table in stored if any(column.fold for column in snapshot.columns(table))]
+    return {*stored, *(table + PARTIALS_SUFFIX for table in mergeable), *_VIEWS, *snapshot.saved}
+
+
+def list_query_references(setting: str, sql: str, job: str = "") -> list[Reference]:
+    """Return the tables that a SELECT reads and the readings that it asks for by name.
+
+    A reading is recognized in `name = '...'`, `name IN (...)` and `mean_of('...')`, and as a column of a query that
+    reads only `wide`. Raise RejectError if `sql` is not one SELECT.
+    """
+    nodes = [*nodes_of(tree_of(setting, sql))]
+    in_catalog = {node["table_name"].lower() for node in nodes if node.get("schema_name") not in (None, "", "main")}
+    tables = [table for table in read_by(setting, sql) if table not in in_catalog]
+    names = [(Kind.TABLE, table) for table in tables]
+    for node in nodes:
+        if node.get("type") == "SELECT_NODE":
+            names += _compared_readings(node, tables)
+        elif node.get("function_name") == "mean_of":
+            first = [argument["expression"] for argument in node["arguments"][:1]]
+            names += [(Kind.READING, name) for name in _strings(first)]
+    if tables == [WIDE]:
+        names += [(Kind.WIDE_COLUMN, column) for column in _wide_columns(nodes)]
+    return [Reference(setting, kind, name, job) for kind, name in dict.fromkeys(names)]
+
+
+def is_missing_name_error(snapshot: Snapshot, sql: str, error: Exception) -> bool:
+    """Return True if `sql` failed only for a table or reading that does not exist, which is reported as a warning."""
+    try:
+        texts = [sql, *(view.query for view in wanted_by(sql, snapshot.saved))]
+        references = [reference for text in texts for reference in list_query_references("the query", text)]
+    except RejectError:
+        return False  # The query has another fault, which the caller reports.
+    tables, message = list_queryable_tables(snapshot), str(error).lower()
+    return any(
+        (kind is Kind.TABLE and name not in tables and name in message)
+        or (kind is Kind.WIDE_COLUMN and f"there is no column {name.lower()}" in message)
+        for _, kind, name, _ in references
+    )
+
+
+def _own_nodes(tree: object) -> Iterator[_Node]:
+    """Yield the nodes of a tree except in nested SELECTs, which have other tables, and after NOT."""
+    children = tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ()
+    for child in children:
+        if isinstance(child, dict):
+            if child.get("type") in ("SELECT_NODE", "OPERATOR_NOT"):
+                continue
+            yield child
+        yield from _own_nodes(child)
+
+
+def _compared_readings(select: _Node, tables: list[str]) -> Iterator[tuple[Kind, str]]:
+    """Yield the strings with which one SELECT compares the column `name` of a table of readings."""
+    nodes = [*_own_nodes(select)]
+    kind_by_column: dict[tuple[str, ...], Kind] = {}
+    for node in nodes:
+        table = _source_table(node)
+        if table in _KIND_BY_TABLE and table in tables:
+            alias = (node["alias"] or table).lower()
+            kind_by_column["name",] = kind_by_column[alias, "name"] = _KIND_BY_TABLE[table]
+    for node in nodes:
+        if node.get("type") not in ("COMPARE_EQUAL", "COMPARE_IN"):
+            continue
+        operands = node.get("children") or [node["left"], node["right"]]
+        for operand in operands:
+            if kind := kind_by_column.get(tuple(map(str.lower, operand.get("column_names", ())))):
+                yield from ((kind, name) for name in _strings(operands))
+
+
+def _source_table(node: _Node) -> str:
+    """Return the table that an item of a FROM clause reads, or "" for any other node."""
+    if node.get("type") == "TABLE_FUNCTION" and node["function"]["function_name"] in ("hop", "session"):
+        return "".join(node["function"]["arguments"][0]["expression"].get("column_names", [])[-1:]).lower()
+    return str(node["table_name"]).lower() if node.get("type") == "BASE_TABLE" else ""
+
+
+def _strings(expressions: Iterable[_Node]) -> list[str]:
+    literals = [expression["literal"] for expression in expressions if "literal" in expression]
+    return [literal["text"] for literal in literals if literal["kind"] == "STRING"]
+
+
+def _wide_columns(nodes: list[_Node]) -> list[str]:
+    """Return the columns that a query over `wide` uses and does not define itself."""
+    aliases = [node.get("alias") or "" for node in nodes]
+    aliases += [alias for node in nodes for key in ("column_name_alias", "aliases") for alias in node.get(key) or ()]
+    # Lambda parameters and the columns of table functions and PIVOT look like any other column.
+    if any(node.get("type") in ("LAMBDA", "TABLE_FUNCTION", "PIVOT") for node in nodes):
+        return []
+    defined = {WIDE, *_NOT_READINGS, *map(str.lower, aliases)}
+    columns = [node["column_names"][-1] for node in nodes if node.get("type") == "COLUMN_REF"]
+    return [column for column in columns if column.lower() not in defined]

@@ -1,0 +1,71 @@
+"""List the tables, streams and readings that a worker's settings and its job name (see `lake.names`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from edgewater.unmatched_names import RETENTION_SETTING, find_nearest
+from lake.commits import Commits
+from lake.names.references import Kind, Reference, list_query_references, list_retention_references
+from lake.names.watch import NameWatch
+from lake.snapshot import Snapshot
+from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job
+
+__all__ = ["JobNameWatch", "list_job_query_references"]
+
+
+def list_job_query_references(job: str, queries: Iterable[str]) -> list[Reference]:
+    """Return the names in the queries of the job called `job`."""
+    return [reference for sql in queries for reference in list_query_references(f"a query of job {job}", sql, job)]
+
+
+class JobNameWatch(NameWatch):
+    """Checks the tables in `retention`, and the steps and queries of `job`.
+
+    The default job also checks the views of all other jobs, because a job that has only views never opens the lake
+    again after it has stored them.
+    """
+
+    def __init__(
+        self, lake: Commits, job: Job, retention: Iterable[str], get_streams: Callable[[], frozenset[str]] = frozenset
+    ) -> None:
+        super().__init__(lake, self._list_job_references, get_streams)
+        self._job = job
+        self._tables = [table for table in job.tables if table not in job.queries or job.queries[table].has_files]
+        self._fixed = list_retention_references(RETENTION_SETTING, retention)
+        self._fixed += list_job_query_references(job.name, (query.text for query in job.queries.values()))
+        self._fixed += [
+            self._refer_from_step(step.name, Kind.STREAM_TABLE, step.stream.lower())
+            for step in job.keyed
+            if step.stream not in KNOWN_STREAMS and step.stream.lower() not in self._tables
+        ]
+        self._views: dict[tuple[str, str], list[Reference]] = {}
+
+    def fields(self) -> dict[str, Any]:
+        """Add the tables that the job writes: other settings may name them before they have rows."""
+        return {**super().fields(), "declared_tables": self._tables}
+
+    def _list_job_references(self, snapshot: Snapshot) -> list[Reference]:
+        if not self._job.is_default:
+            return self._fixed + self._list_step_references(snapshot)
+        views = [(view.job, view.query) for view in snapshot.saved.values()]
+        self._views = {
+            (job, sql): self._views[job, sql] if (job, sql) in self._views else list_job_query_references(job, [sql])
+            for job, sql in views
+        }
+        return self._fixed + [reference for references in self._views.values() for reference in references]
+
+    def _list_step_references(self, snapshot: Snapshot) -> list[Reference]:
+        streams = self._get_streams()
+        steps = [step for step in self._job.steps if step.stream not in KNOWN_STREAMS and step.stream not in streams]
+        if steps and not any(job == DEFAULT_JOB for job, _ in self._lake.chains()):
+            # Without the default job, streams have no tables. After a restart, only the results of a step show that
+            # its stream exists. A similar stream in the log outweighs them, since the step may have been edited.
+            steps = [
+                step for step in steps if find_nearest(step.stream, streams) or not {*step.tables} & {*snapshot.tables}
+            ]
+        return [self._refer_from_step(step.name, Kind.STREAM, step.stream) for step in steps]
+
+    def _refer_from_step(self, step: str, kind: Kind, stream: str) -> Reference:
+        return Reference(f"step {step} of job {self._job.name}", kind, stream, self._job.name)

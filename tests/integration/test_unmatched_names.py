@@ -1,0 +1,83 @@
+"""Settings that match nothing, in a running stack."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.kit.running_stack import Running
+from tests.kit.wait import until
+
+pytestmark = pytest.mark.long
+
+FUNCTION = """
+from edgewater import every
+
+@every(0.5)
+def boiler():
+    return {"temperature": 20.0}
+
+@every(0.5, stream="doors")
+def door():
+    return {"open": True}
+"""
+STEPS = """
+from edgewater import Job
+
+job = Job("house")
+
+@job.step(stream="Doors", table="openings")
+def opened(rows):
+    return rows
+"""
+SETTINGS = """
+[worker]
+retention = "reading=30d,openings=1y"
+
+[[alarms]]
+name = "too hot"
+reading = "temprature"
+above = 80
+to = []
+
+[[results]]
+table = "door"
+to = "file"
+
+[to.file]
+file = "results.jsonl"
+"""
+
+
+def test_up_and_status_warn_until_each_name_is_corrected_or_appears(tmp_path: Path) -> None:
+    texts = {"boiler.py": FUNCTION, "house.py": STEPS, "means.sql": "FROM readings WHERE name = 'pressure'"}
+    for name, text in {**texts, "edgewater.toml": SETTINGS.replace("results.jsonl", str(tmp_path / "out"))}.items():
+        (tmp_path / name).write_text(text)
+    files = [str(tmp_path / name) for name in texts]
+    options = ("--config", str(tmp_path / "edgewater.toml"), "--mqtt-port", "0", "--http-port", "0")
+    up = Running(tmp_path / "data", *files, *options)
+
+    def has_warnings(expected: dict[str, str]) -> bool:
+        exit_status, document = up.status()
+        return exit_status == 0 and {entry["name"]: entry["nearest"] for entry in document["warnings"]} == expected
+
+    def edit(name: str, old: str, new: str) -> None:
+        (tmp_path / "new").write_text((tmp_path / name).read_text().replace(old, new))
+        (tmp_path / "new").replace(tmp_path / name)
+
+    try:
+        up.start()
+        nearest = {"reading": "readings", "temprature": "temperature", "door": "doors", "Doors": "doors"}
+        until(lambda: has_warnings({**nearest, "pressure": ""}), what="all warnings")
+        until(lambda: up.said.count("  warning: ") == len(nearest) + 1, what="the warnings in the output of up")
+
+        edit("edgewater.toml", "temprature", "temperature")
+        edit("edgewater.toml", '"door"', '"doors"')
+        edit("house.py", "Doors", "doors")
+        edit("boiler.py", "20.0", '20.0, "pressure": 1.0')
+        until(lambda: has_warnings({"reading": "readings"}), what="only the warning about retention")
+        until(lambda: up.said.count("warning cleared: ") == len(nearest), what="the cleared warnings")
+        assert up.said.count("retention names the table") == 1
+    finally:
+        up.product.kill()
