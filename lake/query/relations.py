@@ -90,7 +90,12 @@ def _rows_sql(relation: Relation) -> str:
     files = f"read_parquet([{', '.join(_text(pattern(file)) for file in relation.files)}], {options})"
     if relation.evolved:
         return f"SELECT {columns} FROM (SELECT {typed} WHERE false UNION ALL BY NAME SELECT * FROM {files})"  # noqa: S608
-    return f"SELECT {columns} FROM {files}"  # noqa: S608 - names and file names are quoted
+    rows = f"SELECT {columns} FROM {files}"  # noqa: S608 - names and file names are quoted
+    if len(relation.files) == 1 and any(column.type in ("float", "double") for column in relation.columns):
+        # DuckDB answers min() and max() of a single file from its bounds. Those of floats are not values of rows:
+        # can_have_nan makes the upper one NaN, and Parquet writes -0.0 for 0.0. A union makes DuckDB read the rows.
+        return f"{rows} UNION ALL SELECT {typed}{'' if relation.file_column is None else ', NULL'} WHERE false"
+    return rows
 
 
 def dataset_name(relation: Relation) -> str:
