@@ -44,7 +44,8 @@ def partials_from(readings: pa.Table) -> pa.Table:
     Rows with a mark of an unset clock are left out: they would be in a wrong minute for good."""
     if "unset_clock" in readings.column_names and readings["unset_clock"].null_count < readings.num_rows:
         readings = readings.filter(pc.is_null(readings["unset_clock"]))
-    rows = readings.select([*_ORDER, "device", "name", "value"])
+    # Arrow cannot group by a column whose chunks have different dictionaries.
+    rows = readings.select([*_ORDER, "device", "name", "value"]).unify_dictionaries()
     if rows["value"].null_count:
         rows = rows.filter(pc.is_valid(rows["value"]))
     if rows.num_rows == 0:

@@ -120,3 +120,15 @@ def test_the_default_job_in_the_kit() -> None:
     assert (letter["job"], letter["partition"]) == (None, None)
     kit.feed("READINGS", [{"open": True}])
     assert "would go to table readings, which is written by Edgewater's own job" in kit.dead_letters[0].reason
+
+
+def test_queries_count_all_feeds_whose_names_and_devices_differ() -> None:
+    job = Job("counting")
+    job.sql("counts", "SELECT device, name, count(*) AS n FROM readings GROUP BY ALL")
+    job.sql("minutes", "SELECT device, name, sum(count)::BIGINT AS n FROM readings_1m GROUP BY ALL")
+    kit = JobKit(job)
+    for device, names in (("x", "ab"), ("y", "c"), ("x", "bca")):
+        kit.feed("readings", [{"device": device, "name": name, "value": 1.0} for name in names])
+    for table in ("counts", "minutes"):
+        counts = {row["device"] + row["name"]: row["n"] for row in kit.tables[table].to_pylist()}
+        assert counts == {"xa": 2, "xb": 2, "xc": 1, "yc": 1}
