@@ -18,7 +18,7 @@ from lake.query.engine import Limits, run
 from lake.query.errors import QueryTooLargeError
 from lake.query.stored import stored_as
 from lake.quoting import literal
-from lake.snapshot import Snapshot
+from lake.snapshot import Snapshot, sort_newest_first
 from lake.tables.schema import KNOWN_TABLES
 
 __all__ = ["SeenDevice", "seen_devices"]
@@ -82,7 +82,7 @@ def _newest(files: pa.Table, column: str, rows: int) -> tuple[pa.Table, datetime
     high = f"max.{column}"
     if high not in files.column_names or (pc.sum(files["num_records"]).as_py() or 0) <= rows:
         return files, None
-    ordered = files.sort_by([(high, "descending")])
+    ordered = sort_newest_first(files, column)
     count, room = 0, rows
     for records in ordered["num_records"].to_pylist():
         room -= records or 0

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from lake.query.result import Result
     from lake.query.saved import SavedQuery
 
-__all__ = ["FilesAt", "Snapshot", "Table", "TableAt", "moment"]
+__all__ = ["FilesAt", "Snapshot", "Table", "TableAt", "moment", "sort_newest_first"]
 
 JOB_TABLES, JOB_MEMORY = "job_tables", "job_memory"
 """What jobs keep: the texts of their queries, and what their steps remember."""
@@ -241,10 +241,11 @@ class Snapshot:
         return self._names(READINGS, "device") if READINGS in self._tables else []
 
     def _names(self, table: str, column: str = "name") -> list[str]:
-        from lake.query.wide import names_in
+        from lake.query.distinct_values import distinct_values
 
         held = self.held_rows(table)
-        return names_in(self.files(table), self._storage.filesystem(), None if held is None else held[column], column)
+        held_values = None if held is None else held[column]
+        return distinct_values(self.files(table), self._storage.filesystem(), held_values, column)
 
     def _wide(self) -> Relation:
         from lake.query.engine import Relation
@@ -285,14 +286,15 @@ class Snapshot:
 
     def newest(self, table: str, column: str, files_max: int) -> tuple[Relation, datetime | None]:
         """`table` with only those `files_max` files that have the highest values in the timestamp `column`, and a
-        moment that no value in the other files is after (None: there are no others)."""
+        moment that no value in the other files is after (None: there are no others). Files without bounds are always
+        included."""
         files, high = self._file_list(table), f"max.{column}"
         if files.num_rows <= files_max or high not in files.column_names:
             return self.relation(table), None
-        ordered = files.sort_by([(high, "descending")])
-        rest = ordered[high][files_max].as_py()
+        ordered, count = sort_newest_first(files, column), files_max + files[high].null_count
+        rest = ordered[high][count].as_py() if count < files.num_rows else None
         before = None if rest is None else rest if rest.tzinfo else rest.replace(tzinfo=UTC)
-        return self._relation(table, self._locations(table, ordered.slice(0, files_max))), before
+        return self._relation(table, self._locations(table, ordered.slice(0, count))), before
 
     def _relation(self, table: str, files: list[str] | None) -> Relation:
         from lake.query.engine import Relation
@@ -401,6 +403,13 @@ def moment(value: datetime | str) -> datetime:
             f"{value.isoformat()} has no time zone; add one: {value.isoformat()}Z as text, or tzinfo=datetime.UTC"
         )
     return value.astimezone(UTC)
+
+
+def sort_newest_first(files: pa.Table, column: str) -> pa.Table:
+    """Sort a `file_list` by the highest value of `column`. Files without bounds may hold any value and come first."""
+    high = f"max.{column}"
+    bounded = files.filter(pc.is_valid(files[high])).sort_by([(high, "descending")])
+    return pa.concat_tables([files.filter(pc.is_null(files[high])), bounded])
 
 
 def _time_column(times: list[str], table: str) -> str:

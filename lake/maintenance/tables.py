@@ -20,7 +20,7 @@ from lake.maintenance.compaction import FileFacts
 from lake.maintenance.report import TableSize
 from lake.maintenance.retention import RECEIVED_AT, has_marks, time_column
 from lake.stores.storage import Storage
-from lake.tables.delta import files_at
+from lake.tables.delta import files_at, has_skipping_columns
 from lake.transaction.coordinator import Coordinator
 from lake.transaction.log_state import LogState
 from lake.transaction.records import Column
@@ -43,6 +43,7 @@ class TableView:
     version: int
     looked_at_s: float
     files: tuple[FileFacts, ...]
+    has_skipping_columns: bool = True
 
 
 class TableViews:
@@ -88,7 +89,8 @@ class TableViews:
             return table.schema, table.schema_number > table.created, {path for path in paths if path in table.files}
 
         columns, evolved, live = self._coordinator.view(seen)
-        return TableView(name, columns, evolved, version, now_s, _facts(listed, columns, live))
+        files = _facts(listed, columns, live)
+        return TableView(name, columns, evolved, version, now_s, files, has_skipping_columns(listed))
 
 
 def _is_old(view: TableView, version: int, now_s: float) -> bool:

@@ -46,6 +46,7 @@ class Maintenance:
         self._changing = Changing(storage, coordinator, clock, policy, self.report)
         self._expiry = Expiry(self._changing)
         self._deleting = Deleting(self._changing)
+        self._upgraded: set[str] = set()
 
     def step(self, rest: Callable[[], None] = _at_once) -> str | None:
         """Do the next small thing; what it was, None when there is nothing to do or another process does it.
@@ -58,7 +59,20 @@ class Maintenance:
             return None
         self._changing.tables.look(rest)
         self.report.tables = self._changing.tables.sizes()
-        return self._deleting.step() or self._expiry.step(rest) or self._merge(rest) or self._deleting.tick()
+        done = self._deleting.step() or self._expiry.step(rest) or self._merge(rest)
+        return done or self._upgrade_table() or self._deleting.tick()
+
+    def _upgrade_table(self) -> str | None:
+        """Give a table of an earlier release its list of columns for `data_skipping`.
+
+        Any transaction on the table does that. An empty one reaches the tables that nobody writes to any more."""
+        changing = self._changing
+        for view in changing.tables.views():
+            if not view.has_skipping_columns and view.name not in self._upgraded and changing.coordinator.leads():
+                self._upgraded.add(view.name)
+                changing.decided(changing.new_staging(), view.name, (), None, data_change=False, note="statistics")
+                return f"{view.name}: listed the columns by which Delta readers may skip files"
+        return None
 
     def _merge(self, rest: Callable[[], None]) -> str | None:
         """Merge the small files of the table that has the most of them."""

@@ -36,6 +36,7 @@ from edgewater.errors import RejectError, RetryError, StopError
 from lake.layout import IDENTITY, TABLES, numbers_in
 from lake.stores.errors import reason
 from lake.stores.storage import Storage
+from lake.tables import data_skipping
 from lake.tables.delta_checkpoint import make_checkpoint
 from lake.tables.delta_cleaning import checkpoints_in, expired, written_ns
 from lake.tables.delta_version import version_content
@@ -48,6 +49,7 @@ __all__ = [
     "COMMITS_BETWEEN_CHECKPOINTS_REMOTE",
     "DeltaLog",
     "files_at",
+    "has_skipping_columns",
     "net_changes",
 ]
 
@@ -76,11 +78,13 @@ def net_changes(changes: Sequence[Change]) -> tuple[list[File], list[RemovedFile
 
 @dataclass(frozen=True, slots=True)
 class _Known:
-    """A version of the table: the lake's transaction number in it, and the columns that it has all of."""
+    """A version of the table: the lake's transaction number in it, the columns that it has all of, and those by
+    which readers skip its files."""
 
     version: int
     transaction: int
     schema: tuple[Column, ...]
+    skipping: tuple[str, ...]
 
 
 def _moved(changes: Sequence[Change]) -> set[str]:
@@ -123,7 +127,8 @@ class DeltaLog:
             return known.version + 1
         for _ in range(RETRIES_MAX):
             try:
-                table = self._opened(schema)
+                table = self._opened(schema, changes)
+                skipping = self._update_skipping(table, schema, self._missing(table, changes))
                 widened = self._with_columns(table, schema, self._missing(table, changes))
                 # Asked again, since adding columns may have shown what another process has committed.
                 missing = self._missing(table, changes)
@@ -135,7 +140,7 @@ class DeltaLog:
                 version = int(table.version())
                 self._sync(version)
                 if self._is_plain(table):
-                    self._known = _Known(version, table.transaction_version(self._application) or 0, schema)
+                    self._known = _Known(version, table.transaction_version(self._application) or 0, schema, skipping)
             except CommitFailedError:
                 self._table = None  # somebody else applied, or changed the table: look again
             except (DeltaError, OSError) as error:
@@ -164,6 +169,8 @@ class DeltaLog:
         if not any(change.adds or change.removes for change in missing):
             return False
         adds, removes = net_changes(missing)
+        if data_skipping.bounded_in_files(known.skipping, adds) != known.skipping:
+            return False
         crash_point("lake.apply.before_commit")
         created = self._storage.create(
             self._log_path(known.version + 1),
@@ -175,7 +182,7 @@ class DeltaLog:
         crash_point("lake.apply.after_commit")
         self._table = None  # it would have to catch up with all that is written past it
         if created:
-            self._known = _Known(known.version + 1, through, known.schema)
+            self._known = _Known(known.version + 1, through, known.schema, known.skipping)
             self._synced = known.version + 1
         return created
 
@@ -183,7 +190,7 @@ class DeltaLog:
         """Whether a version needs nothing but its files: nobody has turned on a feature of Delta for the table."""
         protocol = table.protocol()
         is_first = (protocol.min_reader_version, protocol.min_writer_version) == (1, 2)
-        return is_first and set(table.metadata().configuration) <= set(self._configuration)
+        return is_first and set(table.metadata().configuration) <= {*self._configuration, data_skipping.PROPERTY}
 
     def start_from(self, version: int) -> None:
         """Before each commit: everything up to `version` (-1: nothing) is published, so durable and whole.
@@ -222,8 +229,8 @@ class DeltaLog:
     def _log_path(self, version: int) -> str:
         return f"{self._folder}/_delta_log/{version:020d}.json"
 
-    def _opened(self, schema: tuple[Column, ...]) -> DeltaTable:
-        """The table at its last version; made with `schema` if there is none."""
+    def _opened(self, schema: tuple[Column, ...], changes: dict[int, Change]) -> DeltaTable:
+        """The table at its last version; made with `schema`, for the files of `changes`, if there is none."""
         table = self._table
         if table is not None:
             table.update_incremental()
@@ -231,15 +238,34 @@ class DeltaLog:
             try:
                 table = DeltaTable(self._location, storage_options=self._options)
             except TableNotFoundError:
+                adds = [file for change in changes.values() for file in change.adds]
+                skipping = data_skipping.bounded_in_files(data_skipping.eligible_columns(schema), adds)
                 table = DeltaTable.create(
                     self._location,
                     arrow_schema(schema),
                     mode="ignore",
-                    configuration=self._configuration,
+                    configuration={**self._configuration, data_skipping.PROPERTY: ",".join(skipping)},
                     storage_options=self._options,
                 )
         self._table = table
         return table
+
+    @staticmethod
+    def _update_skipping(table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[Change]) -> tuple[str, ...]:
+        """Limit the columns by which readers skip files to those that are safe after `missing` too, and return them.
+
+        This is a commit of its own, which does no harm if nothing follows it."""
+        listed = columns = data_skipping.parse_columns(table.metadata().configuration)
+        if columns is None:  # a table from a release that wrote no list
+            files = pa.table(table.get_add_actions(flatten=True))
+            columns = data_skipping.bounded_in_file_list(data_skipping.eligible_columns(schema), files)
+        columns = data_skipping.bounded_in_files(columns, net_changes(missing)[0])
+        if columns != listed:
+            table.alter.set_table_properties(
+                {data_skipping.PROPERTY: ",".join(columns)}, post_commithook_properties=_NO_HOOKS
+            )
+            table.update_incremental()
+        return columns
 
     def _with_columns(self, table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[Change]) -> bool:
         """Add the columns of `schema` that the table has not; but when it also has some in a narrower type, leave that
@@ -371,6 +397,8 @@ def _is_whole(content: bytes) -> bool:
 def files_at(storage: Storage, folder: str, version: int) -> pa.Table:
     """The files of a table's version: column `path` (within the table), and `min.<column>`, `max.<column>` where known.
 
+    The schema's metadata holds the table's properties.
+
     RejectError when the version is not there any more. RetryError, StopError from storage.
     """
     try:
@@ -381,4 +409,9 @@ def files_at(storage: Storage, folder: str, version: int) -> pa.Table:
         raise RejectError(
             f"version {version} of {folder} cannot be read any more ({reason(error)}); take a newer snapshot"
         ) from error
-    return pa.table(actions)
+    return pa.table(actions).replace_schema_metadata(table.metadata().configuration)
+
+
+def has_skipping_columns(files: pa.Table) -> bool:
+    """Return True if the table that `files_at` returned `files` for lists its columns for `data_skipping`."""
+    return data_skipping.PROPERTY.encode() in (files.schema.metadata or {})

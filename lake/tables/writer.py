@@ -6,12 +6,14 @@ time).
 
 **Delivery**: a file that is written but not synced may vanish or be cut short by power loss; `Storage.sync_files`
 comes before the decision that names it. A file that no decision names is an orphan. **Bounds**: statistics leave out
-strings over `STATISTIC_CHARACTERS_MAX`, times outside the years 1 to 9999, and floats where a NaN or an infinity is
-among the values. Parquet's own statistics leave NaN out, and readers take them for bounds of all values: so floats have
-them only in a file that is known to hold no NaN before it is written."""
+strings over `STATISTIC_CHARACTERS_MAX`, and floats where a NaN or an infinity is among the values (see `data_skipping`
+for what follows). A file with a time outside the years 1 to 9999 has no bounds for any column. Parquet's own statistics
+leave NaN out, and readers take them for bounds of all values: so floats have them only in a file that is known to hold
+no NaN before it is written."""
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
@@ -29,17 +31,21 @@ from lake.transaction.records import File
 if TYPE_CHECKING:
     import pyarrow.parquet as pq
 
-__all__ = ["ROW_GROUP_ROWS", "STATISTIC_CHARACTERS_MAX", "write_file", "write_parts"]
+__all__ = ["EXACT_DICTIONARIES", "ROW_GROUP_ROWS", "STATISTIC_CHARACTERS_MAX", "write_file", "write_parts"]
 
 ROW_GROUP_ROWS = 262_144
 PARTIAL_GROUP_ROWS = 65_536
 """Of partial rows, which are mostly asked for one device: its rows are found with 0.6 of the CPU, and files are 4 %
 larger. Questions for all rows of other tables would take longer."""
 STATISTIC_CHARACTERS_MAX = 256
+EXACT_DICTIONARIES = "edgewater.exact_dictionaries"
+"""A key in a file's footer. Its value is a JSON list of the text columns whose dictionaries Parquet built from the
+rows. An Arrow dictionary is written as it is instead: with its unused entries, and without those of later chunks."""
 
 _SAMPLE_ROWS = 8192
 _BUFFERED_BYTES = 4 * MIB
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_DAY_US = 86_400_000_000
 _YEAR_1_US = -62_135_596_800_000_000
 _YEAR_9999_US = 253_402_300_799_999_999
 
@@ -48,8 +54,12 @@ def _value_type(type: pa.DataType) -> pa.DataType:
     return type.value_type if pa.types.is_dictionary(type) else type
 
 
+def _is_time(kind: pa.DataType) -> bool:
+    return bool(pa.types.is_timestamp(kind) or pa.types.is_date(kind))
+
+
 def _counts(kind: pa.DataType) -> bool:
-    return bool(pa.types.is_integer(kind) or pa.types.is_timestamp(kind) or pa.types.is_date(kind))
+    return bool(pa.types.is_integer(kind)) or _is_time(kind)
 
 
 def _repeats(column: pa.ChunkedArray) -> bool:
@@ -130,6 +140,8 @@ def _write(
         for part in parts:
             seen.add(part)
             _write_part(writer, part, group_rows)
+        exact = [field.name for field in schema if pa.types.is_string(field.type)]
+        writer.add_key_value_metadata({EXACT_DICTIONARIES: json.dumps(exact)})
     return seen.statistics(collected[0])
 
 
@@ -177,17 +189,20 @@ class _Seen:
         """Per-file statistics in the shape of the Delta protocol."""
         lowest: dict[str, Any] = {}
         highest: dict[str, Any] = {}
+        nulls = dict(zip(self._schema.names, self._nulls, strict=True))
         for index, field in enumerate(self._schema):
             if index in self._floats:
                 low, high = self._floats[index].bounds()
             else:
                 groups = (metadata.row_group(group) for group in range(metadata.num_row_groups))
                 low, high = _bounds([group.column(index).statistics for group in groups], _value_type(field.type))
+            if _is_time(_value_type(field.type)) and None in (low, high) and self._nulls[index] < self._rows:
+                # With bounds for the other columns, this one file would end skipping by time for the whole table.
+                return {"numRecords": self._rows, "nullCount": nulls}
             if low is not None:
                 lowest[field.name] = low
             if high is not None:
                 highest[field.name] = high
-        nulls = dict(zip(self._schema.names, self._nulls, strict=True))
         return {"numRecords": self._rows, "minValues": lowest, "maxValues": highest, "nullCount": nulls}
 
 
@@ -235,6 +250,9 @@ def _statistic(value: Any, type: pa.DataType) -> Any:
         if not _YEAR_1_US <= value <= _YEAR_9999_US:
             return None
         return (_EPOCH + timedelta(microseconds=value)).strftime("%Y-%m-%dT%H:%M:%S.%fZ").rjust(27, "0")
+    if pa.types.is_date(type):
+        is_in_range = _YEAR_1_US <= value * _DAY_US <= _YEAR_9999_US
+        return (_EPOCH + timedelta(days=value)).date().isoformat() if is_in_range else None
     if pa.types.is_string(type):
         text = value.decode()
         return text if len(text) <= STATISTIC_CHARACTERS_MAX else None

@@ -90,7 +90,7 @@ def test_the_version_after_a_known_one_is_written_without_deltalake(
     log = _log(storage, 4)
     assert log.commit(COLUMNS, CHANGES, 4, 0) == 4
     gone = Change(
-        adds=(File("é", 7, {"numRecords": 1, "minValues": {"a": 1}}),),
+        adds=(File("é", 7, {"numRecords": 1, "minValues": {"a": 1}, "maxValues": {"a": 1}}),),
         removes=(RemovedFile("f2", 1),),
         data_change=False,
     )

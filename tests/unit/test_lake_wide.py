@@ -14,8 +14,8 @@ import pytest
 import lake
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol.names import EPOCH_MAX
-from lake.query import wide
-from lake.query.wide import names_in, wide_columns, wide_sql
+from lake.query import distinct_values
+from lake.query.wide import wide_columns, wide_sql
 from lake.tables.schema import READINGS, READINGS_TEXT
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -107,9 +107,9 @@ def test_a_name_that_is_taken_for_a_column(snapshot: lake.Snapshot, sql: str) ->
 def test_names_are_looked_up_when_they_are_needed(snapshot: lake.Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only for `wide`, and once a file."""
     read: list[str] = []
-    real = wide._names_of
-    monkeypatch.setattr(wide, "_known", {})
-    monkeypatch.setattr(wide, "_names_of", lambda file, *rest: read.append(file) or real(file, *rest))
+    real = distinct_values._read_values
+    monkeypatch.setattr(distinct_values, "_cache", {})
+    monkeypatch.setattr(distinct_values, "_read_values", lambda file, *rest: read.append(file) or real(file, *rest))
     snapshot.query("SELECT count(*) AS widest FROM readings")
     assert read == []
     for _ in range(2):
@@ -125,7 +125,7 @@ def test_names_of_any_file(tmp_path: Path, dictionary: bool, count: int) -> None
     path = str(tmp_path / "some.parquet")
     table = pa.table({"name": [*names, None] * 2})
     pq.write_table(table, path, use_dictionary=dictionary, row_group_size=count + 1)
-    assert names_in([path], None) == sorted(names)
+    assert distinct_values.distinct_values([path], None) == sorted(names)
 
 
 def test_a_filter_reaches_the_files() -> None:

@@ -68,15 +68,18 @@ def test_a_float_outside_the_common_order_has_no_bounds(tmp_path: Path, odd: flo
     assert "value" not in file.stats["maxValues"]
 
 
-def test_hostile_values_leave_bounds_out(tmp_path: Path) -> None:
-    """Times that no calendar has and endless strings are stored, and are no bounds."""
-    times = pa.array([-(1 << 62), 0, 1 << 62], pa.int64()).cast(pa.timestamp("us", "UTC"))
-    rows = pa.table({"ts": times, "s": ["a", "b" * (STATISTIC_CHARACTERS_MAX + 1), "\x00\x1b[2J"]})
+def test_long_text_is_stored_and_is_no_bound(tmp_path: Path) -> None:
+    rows = pa.table({"s": ["a", "b" * (STATISTIC_CHARACTERS_MAX + 1), "\x00\x1b[2J"]})
     file, path = _written(tmp_path, rows)
-    assert "ts" not in file.stats["minValues"]
-    assert "ts" not in file.stats["maxValues"]
-    assert file.stats["minValues"]["s"] == "\x00\x1b[2J"
-    assert "s" not in file.stats["maxValues"]
+    assert (file.stats["minValues"], file.stats["maxValues"]) == ({"s": "\x00\x1b[2J"}, {})
+    assert pq.read_table(path).equals(rows)
+
+
+@pytest.mark.parametrize("extreme_us", [-(1 << 62), 1 << 62])
+def test_file_with_a_time_outside_the_calendar_has_no_bounds(tmp_path: Path, extreme_us: int) -> None:
+    rows = pa.table({"ts": pa.array([0, extreme_us], pa.timestamp("us", "UTC")), "id": [1, 2]})
+    file, path = _written(tmp_path, rows)
+    assert file.stats == {"numRecords": 2, "nullCount": {"ts": 0, "id": 0}}
     assert pq.read_table(path).equals(rows)
 
 

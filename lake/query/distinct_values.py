@@ -1,0 +1,66 @@
+"""Find the distinct values of a text column, such as the readings' names or their devices, in a table's files.
+
+A Parquet dictionary may lack values that rows have, and may have values that no row has. It is used only where the
+writer has vouched for it (`writer.EXACT_DICTIONARIES`), as in compacted files. Otherwise the column is read.
+
+Limits: the values of `FILES_CACHED` files are cached.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from lake.tables.writer import EXACT_DICTIONARIES
+
+if TYPE_CHECKING:
+    from pyarrow.fs import FileSystem
+
+__all__ = ["distinct_values"]
+
+FILES_CACHED = 100_000
+_DICTIONARY_BYTES_MAX = 256 * 1024
+"""Parquet stops adding to a dictionary at 1 MiB, so one that is much smaller was never cut off."""
+_THREADS = 8
+
+_cache: dict[tuple[str, str], tuple[str, ...]] = {}
+"""Values by location and column. A file of a lake never changes."""
+
+
+def distinct_values(
+    files: Iterable[str], filesystem: FileSystem | None, held: pa.ChunkedArray | None = None, column: str = "name"
+) -> list[str]:
+    """Return the sorted values of `column` in `files` and in `held`, without null."""
+    cached = {file: _cache.get((file, column)) for file in files}
+    new = [file for file, values in cached.items() if values is None]
+    with ThreadPoolExecutor(min(_THREADS, (os.cpu_count() or 1) * 2)) as pool:
+        read = dict(zip(new, pool.map(lambda file: _read_values(file, filesystem, column), new), strict=True))
+    if len(_cache) + len(read) > FILES_CACHED:
+        _cache.clear()
+    _cache.update({(file, column): values for file, values in read.items()})
+    result = {value for values in (cached | read).values() for value in values or ()}
+    return sorted(result if held is None else result.union(pc.unique(held).drop_null().to_pylist()))
+
+
+def _read_values(file: str, filesystem: FileSystem | None, column: str) -> tuple[str, ...]:
+    location = file if filesystem is None else file.partition("://")[2]
+    values: set[str] = set()
+    with pq.ParquetFile(location, read_dictionary=[column], filesystem=filesystem) as parquet:
+        is_exact = column in json.loads((parquet.metadata.metadata or {}).get(EXACT_DICTIONARIES.encode(), "[]"))
+        for group in range(parquet.num_row_groups):
+            if is_exact:
+                # The first row brings the dictionary of its whole row group.
+                first = next(parquet.iter_batches(1, row_groups=[group], columns=[column])).column(0)
+                if first.dictionary.nbytes <= _DICTIONARY_BYTES_MAX:
+                    values.update(first.dictionary.to_pylist())
+                    continue
+            for chunk in parquet.read_row_group(group, columns=[column]).column(0).chunks:
+                values.update(chunk.dictionary.take(pc.unique(chunk.indices).drop_null()).to_pylist())
+    return tuple(values)
