@@ -1,0 +1,98 @@
+"""The right answers: plain DuckDB over tables in memory, with Edgewater's views written out as the manual defines them.
+
+DuckDB's optimizer is off, so no answer comes from statistics."""
+
+from __future__ import annotations
+
+import duckdb
+import pyarrow as pa
+
+from .answers import Answer, to_answer
+
+__all__ = ["Reference", "quote"]
+
+_END = """
+    first(ts ORDER BY {order}) AS {end}_ts, first(epoch ORDER BY {order}) AS {end}_epoch,
+    first(seq ORDER BY {order}) AS {end}_seq, first("row" ORDER BY {order}) AS {end}_row,
+    first(value ORDER BY {order}) AS "{end}"
+"""
+_LATEST_FIRST = 'ts DESC, epoch DESC, seq DESC, "row" DESC'
+_MINUTES = f"""
+    SELECT minute, device, name, count(number) AS count, count(*) - count(number) AS nan_count, sum(number) AS sum,
+        min(number) AS min, max(number) AS max, sum(number) / count(number) AS mean,
+        sum((number - average) * (number - average)) AS m2,
+        {_END.format(end="first", order='ts, epoch, seq, "row"')}, {_END.format(end="last", order=_LATEST_FIRST)}
+    FROM (
+        SELECT *, date_trunc('minute', ts) AS minute, CASE WHEN NOT isnan(value) THEN value END AS number,
+            avg(number) OVER (PARTITION BY minute, device, name) AS average
+        FROM aggregated WHERE value IS NOT NULL AND unset_clock IS NULL
+    ) GROUP BY minute, device, name
+"""
+_DEVICES = """
+    SELECT DISTINCT device, device AS name, NULL::VARCHAR AS site, NULL::VARCHAR AS owner, NULL::VARCHAR AS position,
+        NULL::VARCHAR AS expected
+    FROM readings WHERE device IS NOT NULL
+"""
+
+
+def quote(text: str) -> str:
+    """Return `text` as an SQL literal."""
+    return "'" + text.replace("'", "''") + "'"
+
+
+class Reference:
+    """The rows that a lake should have. Call `refresh_views` between a change and a query.
+
+    The table `aggregated` has the readings that `readings_1m` counts, because deleting from one of `readings` and
+    `readings_1m` does not change the other."""
+
+    def __init__(self) -> None:
+        self._connection = duckdb.connect(config={"threads": 1})
+        self._connection.execute("SET TimeZone = 'UTC'; PRAGMA disable_optimizer")
+        self._tables: set[str] = set()
+
+    def close(self) -> None:
+        self._connection.close()
+
+    def query(self, sql: str) -> Answer:
+        return to_answer(self.query_arrow(sql))
+
+    def query_arrow(self, sql: str) -> pa.Table:
+        return self._connection.sql(sql).to_arrow_table()
+
+    def append(self, table: str, rows: pa.Table) -> None:
+        """Append `rows`, adding columns and widening types as needed."""
+        self._connection.register("appended", rows)
+        before = f"FROM {table} UNION ALL BY NAME " if table in self._tables else ""
+        self._connection.execute(f"CREATE OR REPLACE TABLE {table} AS {before} FROM appended")
+        self._connection.unregister("appended")
+        self._tables.add(table)
+
+    def delete(self, table: str, where: str) -> None:
+        if table == "readings_1m":
+            table, where = "aggregated", where.replace("minute", "date_trunc('minute', ts)")
+        self._connection.execute(f"DELETE FROM {table} WHERE {where}")
+
+    def refresh_views(self) -> None:
+        """Compute `readings_1m`, `devices` and `wide` from the rows."""
+        for name, sql in (("readings_1m", _MINUTES), ("devices", _DEVICES), ("wide", self._wide_sql())):
+            self._connection.execute(f"CREATE OR REPLACE TABLE {name} AS {sql}")
+
+    def _wide_sql(self) -> str:
+        numbers, texts = (
+            {name for (name,) in self.query(f"SELECT DISTINCT name FROM {table} WHERE name IS NOT NULL").rows}
+            for table in ("readings", "readings_text")
+        )
+        sources = {name: ("number", name) for name in numbers}
+        sources |= {f"{name}_text" if name in numbers else name: ("text", name) for name in texts}
+        columns = "".join(
+            f", first({kind} ORDER BY {_LATEST_FIRST}) FILTER (name = {quote(name)} AND {kind} IS NOT NULL)"
+            f' AS "{column}"'
+            for column, (kind, name) in sorted(sources.items())
+        )
+        return f"""
+            SELECT device, ts{columns}
+            FROM (SELECT *, value AS number FROM readings
+                  UNION ALL BY NAME SELECT * EXCLUDE (value), value AS text FROM readings_text)
+            GROUP BY device, ts
+        """

@@ -1,0 +1,82 @@
+"""Every answer equals plain DuckDB's over the same rows, whatever files they are in (see `tests.kit.oracle`)."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.kit.moto_server import Moto
+from tests.kit.oracle import checks
+from tests.kit.oracle.answers import Answer, to_answer
+from tests.kit.oracle.mirrored_lake import MirroredLake
+from tests.kit.oracle.queries import TABLES, QueryGenerator
+from tests.kit.oracle.rows import RowGenerator
+from tests.kit.oracle.states import STATES
+
+
+def _find_wrong_answers(location: str, state: str, seed: str, *, is_quick: bool) -> list[str]:
+    rng = random.Random(f"{state} {seed}")
+    wrong = []
+    with MirroredLake(location) as mirror:
+        for stage in STATES[state](mirror, RowGenerator(rng), rng):
+            prepared = _prepare_checks(mirror, rng, queries_per_table=3 if is_quick else 12)
+            for name in stage.focus.split() if is_quick else prepared:
+                wrong += [f"{stage.name}: {message}" for message in prepared[name]]
+    return wrong
+
+
+def _prepare_checks(mirror: MirroredLake, rng: random.Random, queries_per_table: int) -> dict[str, Iterator[str]]:
+    """Return the checks by name. Each runs when it is iterated."""
+    is_folder = "://" not in mirror.location
+    if is_folder:
+        # DuckDB does not trust its cached metadata of a file that is only seconds old.
+        for path in Path(mirror.location).glob("tables/*/*.parquet"):
+            os.utime(path, (1e9, 1e9))
+    reference, snapshot = mirror.reference, mirror.lake.snapshot()
+    reference.refresh_views()
+    queries = QueryGenerator(reference, rng)
+
+    def run_sql(sql: str) -> Answer:
+        return to_answer(snapshot.query(sql).arrow())
+
+    prepared = {table: checks.check_sql(run_sql, reference, queries, table, queries_per_table) for table in TABLES}
+    prepared["scan"] = checks.check_scans(snapshot, reference, queries, rng)
+    prepared["summaries"] = checks.check_summaries(snapshot, reference)
+    prepared["console"] = checks.check_console(snapshot, reference, queries, rng)
+    if is_folder and not snapshot.has_held:  # Delta readers do not see held rows
+        prepared["deltalake"] = checks.check_delta_readers(mirror.location, reference, queries, queries_per_table // 3)
+    return prepared
+
+
+@pytest.mark.parametrize("state", STATES)
+def test_answers_equal_the_reference(tmp_path: Path, seed: int, state: str) -> None:
+    wrong = _find_wrong_answers(str(tmp_path), state, str(seed), is_quick=True)
+    assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("variant", range(3))
+@pytest.mark.parametrize("state", STATES)
+def test_answers_equal_the_reference_with_more_seeds_and_queries(
+    tmp_path: Path, seed: int, state: str, variant: int
+) -> None:
+    wrong = _find_wrong_answers(str(tmp_path), state, f"{seed} {variant}", is_quick=False)
+    assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("state", ["single_file", "dictionary_fallback", "nan_and_infinity", "deletes"])
+def test_answers_from_an_object_store_equal_the_reference(
+    moto: Moto, monkeypatch: pytest.MonkeyPatch, seed: int, state: str
+) -> None:
+    """There, pyarrow reads the files for DuckDB and skips row groups by its own rules."""
+    for name, value in moto.environment().items():
+        monkeypatch.setenv(name, value)
+    bucket = f"oracle-{state.replace('_', '-')}"
+    moto.make_bucket(bucket)
+    wrong = _find_wrong_answers(f"s3://{bucket}/lake", state, str(seed), is_quick=False)
+    assert not wrong, "\n".join(wrong)
