@@ -23,7 +23,7 @@ from typing import Protocol
 
 from edgewater.backoff import Backoff
 from edgewater.errors import DecodeError
-from edgewater.protocol.calls import Call, Reply, device_clock_s
+from edgewater.protocol.calls import REPLY_MARGIN_S, TIMEOUT_MAX_S, Call, Reply, device_clock_s
 
 from .api import Declaration
 from .child import IN_HAND_MAX, UNANSWERED_MAX
@@ -52,8 +52,6 @@ RESTART_MAX_S = 30.0
 RAN_WELL_S = 10.0
 _EXIT_TIMEOUT_S = 2.0
 _LOADING_GRACE_S = 0.2
-_REPLY_MARGIN_S = 1.0
-"""A call's deadline is the last moment to start it. Its gateway waits a little longer for the reply."""
 _RESTARTS = Backoff(RESTART_MIN_S, RESTART_MAX_S)
 _RECEIVE_BYTES = 256 * 1024
 ROOT = Path(__file__).resolve().parents[2]
@@ -237,7 +235,8 @@ class FunctionProcess:
     @property
     def calls_remaining_s(self) -> float:
         """The time for which a gateway may still be waiting for a call in flight."""
-        return max(self.call_deadlines_s.values(), default=float("-inf")) + _REPLY_MARGIN_S - device_clock_s()
+        remaining_s = max(self.call_deadlines_s.values(), default=float("-inf")) - device_clock_s()
+        return min(remaining_s, TIMEOUT_MAX_S) + REPLY_MARGIN_S
 
     @property
     def takes_more(self) -> bool:

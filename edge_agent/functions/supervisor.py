@@ -360,7 +360,7 @@ class Supervisor:
         self._selector.unregister(function.connection)
         stopping = function.state == "stopping"
         status = function.ended(self._clock.monotonic_s())
-        if stopping and function.loaded and not function.finished and not function.unheard:
+        if stopping and function.loaded and not (function.finished or function.unheard or function.held_rows):
             log.warning("function %s was stopped before its call had finished; that call has no result", function.name)
         self._reclaim(function)
         if not stopping:

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import RejectError, quoted
+from edgewater.protocol.calls import REPLY_MARGIN_S, TIMEOUT_MAX_S
 from edgewater.protocol.http_headers import combine_headers
 
 from .http_errors import App, Counts, JsonErrors, Tell, json_answer
@@ -38,7 +39,6 @@ STUCK_S = 60.0
 STOP_S = 1.0
 _FIRST_BYTE_S = 1.0
 """While stopping, a connection that was just accepted gets this long to start its request."""
-_REPLY_MARGIN_S = 1.0
 _UPKEEP_S = 2
 _OUTPUT_BYTES_MAX = 4 * 1024 * 1024
 
@@ -110,7 +110,7 @@ class Service:
     def track_gateway_call(self, timeout_s: float) -> Iterator[None]:
         """Mark the current thread as running a gateway call, which does not count as stuck for `timeout_s`."""
         thread = threading.get_ident()
-        self._call_deadlines_s[thread] = time.monotonic() + timeout_s + _REPLY_MARGIN_S
+        self._call_deadlines_s[thread] = time.monotonic() + min(timeout_s, TIMEOUT_MAX_S) + REPLY_MARGIN_S
         try:
             yield
         finally:

@@ -26,6 +26,7 @@ __all__ = [
     "BODY_BYTES_MAX",
     "CALL",
     "HEAD_BYTES_MAX",
+    "REPLY_MARGIN_S",
     "TIMEOUT_MAX_S",
     "WANTED",
     "Call",
@@ -44,6 +45,8 @@ __all__ = [
 WANTED, CALL, ANSWER = "edgewater/wanted/", "edgewater/call/", "edgewater/answer/"
 BODY_BYTES_MAX = 448 * KIB
 HEAD_BYTES_MAX = 32 * KIB
+REPLY_MARGIN_S = 1.0
+"""A call's deadline is the last moment to start it. Its gateway waits at most this much longer for the reply."""
 TIMEOUT_MAX_S = 300.0
 
 Outcome = Literal["done", "refused", "too-late", "unknown"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -259,3 +260,43 @@ def test_one_file_that_can_be_loaded_is_enough(tmp_path: Path, broker: Any, resp
         until(lambda: rows(responder, "readings"), what="rows of the good file")
         until(lambda: any("no bus" in state["last_error"] for state in states(product).values()), what="the error")
         assert product.terminate() == 0
+
+
+RELOADED = """
+import pathlib, time
+from edge_agent import on_topic
+
+while pathlib.Path(__file__).with_name("hold").exists():
+    pathlib.Path(__file__).with_name("loading").touch()
+    time.sleep(0.01)
+
+@on_topic("plant/+")
+def record(message):
+    return {{message.topic.split("/")[1] + "_{version}": int(message.payload)}}
+"""
+
+
+@pytest.mark.long
+def test_reload_keeps_messages_and_repeats_retained_ones(
+    tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
+) -> None:
+    def values(*names: str) -> list[float]:
+        return [row["value"] for row in rows(responder, "readings") if row["name"] in names]
+
+    client.publish("plant/limit", b"90", retain=True)
+    with agent(tmp_path, broker.port, RELOADED.format(version="old")) as product:
+        until(lambda: values("limit_old"), what="the retained message")
+        (tmp_path / "hold").touch()
+        (tmp_path / "functions_0.py").write_text(RELOADED.format(version="new"))
+        for number in range(150):
+            if number == 50:
+                product.signal(signal.SIGUSR1)
+            elif number == 100:
+                until((tmp_path / "loading").exists)
+            client.publish("plant/count", str(number).encode())
+        until(lambda: sum(state["waiting"] for state in states(product).values()) >= 50, what="queued messages")
+        (tmp_path / "hold").unlink()
+        until(lambda: 149 in values("count_new") and values("limit_new"), what="the rows of the new version")
+        assert values("count_old", "count_new") == list(range(150))
+        assert values("limit_old", "limit_new") == [90, 90]
+        assert states(product)["record"]["missed"] == 0
