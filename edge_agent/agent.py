@@ -47,6 +47,7 @@ from .functions.supervisor import Source, Supervisor, Token
 from .functions.warm import WarmParent
 from .notify import Notifier
 from .spool.spool import NewBatch, Spool, SpoolSettings
+from .stream_names import StreamNames
 from .uplink.intake import Submitted
 from .uplink.mqtt import Connection, Event, Take, no_function
 from .uplink.reconnect import Reconnect
@@ -87,6 +88,7 @@ class Agent:
         self._settings = settings
         self._priorities: Mapping[str, int] = checked(settings)
         self.device = device_of(settings)
+        self._stream_names = StreamNames(self.device, self._priorities)
         self._clock = SystemClock()
         self._connect = Connector(settings, self.device)
         sources = sources_of(files, settings.functions)
@@ -270,6 +272,9 @@ class Agent:
             "function_rows_lost": self._supervisor.losses.rows,
             "function_messages_lost": self._supervisor.losses.messages,
             "functions": self._supervisor.states(),
+            "warnings": self._stream_names.check(
+                (function.name, function.declaration) for function in self._supervisor.functions
+            ),
             **self._identity_fields(),
         }
 

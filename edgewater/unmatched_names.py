@@ -7,17 +7,18 @@ A service lists these under `warnings` in its status file, or writes null there 
 from __future__ import annotations
 
 import difflib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from .errors import quoted
 
-__all__ = ["DOES_NOT_EXIST", "RETENTION_SETTING", "WARNINGS_MAX", "UnmatchedName", "find_nearest"]
+__all__ = ["DOES_NOT_EXIST", "RETENTION_SETTING", "WARNINGS_MAX", "UnmatchedName", "find_nearest", "list_examples"]
 
 DOES_NOT_EXIST = "does not exist"
 RETENTION_SETTING = "[worker] retention"
 WARNINGS_MAX = 20
 """A service reports this many at most, so that its status file stays small."""
+_EXAMPLES_MAX = 5
 _PREFIX_CHARACTERS_MIN = 3
 
 
@@ -56,3 +57,8 @@ def find_nearest(name: str, candidates: Iterable[str]) -> str:
     if not matches and len(lower) >= _PREFIX_CHARACTERS_MIN:
         matches = [candidate for candidate in by_lower if candidate.startswith(lower)]
     return by_lower[matches[0]] if matches else ""
+
+
+def list_examples(names: Collection[str]) -> str:
+    """Return the first few of `names`, separated by commas."""
+    return ", ".join(sorted(names)[:_EXAMPLES_MAX]) + (", ..." if len(names) > _EXAMPLES_MAX else "")

@@ -13,7 +13,7 @@ from itertools import islice
 from edgewater.errors import LimitError
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.text_tables import cut
-from edgewater.unmatched_names import DOES_NOT_EXIST, WARNINGS_MAX, UnmatchedName, find_nearest
+from edgewater.unmatched_names import DOES_NOT_EXIST, WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
 from lake.maintenance.retention import time_column
 from lake.query.wide import wide_columns
 from lake.snapshot import Snapshot
@@ -24,7 +24,6 @@ from .references import Kind, Reference, list_queryable_tables
 
 __all__ = ["NameChecker", "check_names"]
 
-_EXAMPLES_MAX = 5
 _CHARACTERS_MAX = 130
 _READING_KINDS = (Kind.READING, Kind.TEXT_READING, Kind.WIDE_COLUMN)
 _STREAM_KINDS = (Kind.STREAM, Kind.STREAM_TABLE)
@@ -179,5 +178,4 @@ class _Catalog:
 @lru_cache(4 * WARNINGS_MAX)
 def _suggest(name: str, names: frozenset[str]) -> tuple[str, str]:
     """Return the nearest of `names` and a few examples. Cached, because a warning is recomputed while rows arrive."""
-    examples = ", ".join(sorted(names)[:_EXAMPLES_MAX]) + (", ..." if len(names) > _EXAMPLES_MAX else "")
-    return find_nearest(name, names)[:_CHARACTERS_MAX], cut(examples, _CHARACTERS_MAX)
+    return find_nearest(name, names)[:_CHARACTERS_MAX], cut(list_examples(names), _CHARACTERS_MAX)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from dataclasses import asdict
 from pathlib import Path
 from urllib.parse import quote
 
@@ -15,6 +16,7 @@ import lake
 from deploy.console import users
 from deploy.console.access import Access
 from deploy.stack import status_files
+from edgewater.unmatched_names import UnmatchedName
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from tests.kit.browser import Browser
@@ -60,6 +62,19 @@ def test_the_first_minute_says_what_to_do_next(browser: Browser, tmp_path: Path)
             shown(browser, f"{stack.url}/", "#start", "edgewater agent run boiler.py --device cellar", size, theme)
             for page, selector in (("devices", "#start"), ("charts", "#lines"), ("ask", "#answer")):
                 shown(browser, f"{stack.url}/{page}.html", selector, "No device has sent anything yet", size, theme)
+
+
+def test_overview_shows_a_warning_until_it_clears(browser: Browser, tmp_path: Path) -> None:
+    warning = UnmatchedName("alarm 'too hot'", "reading", UGLY[4] + UGLY[0], "no device has sent yet", "temperature")
+    with PlayedStack(tmp_path) as stack:
+        stack.devices, stack.warnings = [stack.device("cellar")], [asdict(warning)]
+        stack.write()
+        for size in (PHONE, DESK):
+            shown(browser, f"{stack.url}/", "#warnings", str(warning), size)
+            assert browser.value("document.querySelector('#well').textContent") == "1 warning"
+        stack.warnings = []
+        browser.until("document.querySelector('#well').textContent === 'All is well'")
+        assert browser.value("document.querySelector('#warned').hidden")
 
 
 def test_the_first_line_says_how_it_is(browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

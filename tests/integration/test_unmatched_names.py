@@ -32,6 +32,9 @@ def opened(rows):
     return rows
 """
 SETTINGS = """
+[agent]
+stream_priorities = "siren=0"
+
 [worker]
 retention = "reading=30d,openings=1y"
 
@@ -69,15 +72,17 @@ def test_up_and_status_warn_until_each_name_is_corrected_or_appears(tmp_path: Pa
     try:
         up.start()
         nearest = {"reading": "readings", "temprature": "temperature", "door": "doors", "Doors": "doors"}
-        until(lambda: has_warnings({**nearest, "pressure": ""}), what="all warnings")
-        until(lambda: up.said.count("  warning: ") == len(nearest) + 1, what="the warnings in the output of up")
+        expected = {**nearest, "pressure": "", "siren": ""}
+        until(lambda: has_warnings(expected), what="all warnings")
+        until(lambda: up.said.count("  warning: ") == len(expected), what="the warnings in the output of up")
 
         edit("edgewater.toml", "temprature", "temperature")
         edit("edgewater.toml", '"door"', '"doors"')
         edit("house.py", "Doors", "doors")
-        edit("boiler.py", "20.0", '20.0, "pressure": 1.0')
+        siren = '\n@every(60, stream="siren")\ndef siren():\n    return None\n'
+        edit("boiler.py", "20.0}\n", '20.0, "pressure": 1.0}\n' + siren)
         until(lambda: has_warnings({"reading": "readings"}), what="only the warning about retention")
-        until(lambda: up.said.count("warning cleared: ") == len(nearest), what="the cleared warnings")
+        until(lambda: up.said.count("warning cleared: ") == len(expected) - 1, what="the cleared warnings")
         assert up.said.count("retention names the table") == 1
     finally:
         up.product.kill()

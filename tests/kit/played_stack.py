@@ -41,6 +41,7 @@ class PlayedStack:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.devices: list[dict[str, Any]] = []
+        self.warnings: list[dict[str, str]] = []
         self.writes = True
         """Whether the parts can write how they are."""
         self.watch = Watch(directory)
@@ -93,7 +94,8 @@ class PlayedStack:
             up = {"state": "running", "mqtt_url": "mqtt://127.0.0.1:1883", "services": services}
             StatusFile(run, "up").write(directory=str(self.directory), lake=str(self.directory / "lake"), **up)
             for name, fields in _PARTS.items():
-                StatusFile(run, name).write(**fields, **{_COUNTS[name]: self._rows} if name in _COUNTS else {})
+                counted = {_COUNTS[name]: self._rows} if name in _COUNTS else {}
+                StatusFile(run, name).write(**fields, **counted, warnings=self.warnings if name == "worker" else [])
             told = sorted(self.devices, key=lambda one: not one.get("silent"))[:500]
             StatusFile(run, "bridge-devices").write(**counts, devices=told)
         self.watch.look()

@@ -1,0 +1,56 @@
+"""Warn about streams in `stream_priorities` and `@on_stream` that no function of this device writes.
+
+The warnings are those of `edgewater.unmatched_names`. Functions declare their streams, so no row has to arrive first.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable
+from dataclasses import asdict
+
+from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from edgewater.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
+
+from .functions.api import Declaration
+
+__all__ = ["StreamNames"]
+
+_log = logging.getLogger("edgewater.agent")
+
+
+class StreamNames:
+    """Compares the streams that settings and functions name with the streams that functions write."""
+
+    def __init__(self, device: str, prioritized: Collection[str]) -> None:
+        self._device = device
+        self._prioritized = prioritized
+        self._functions: list[tuple[str, Declaration]] = []
+        self._warnings: list[UnmatchedName] | None = None
+
+    def check(self, functions: Iterable[tuple[str, Declaration | None]]) -> list[dict[str, str]] | None:
+        """Return the warnings for the status file, and log new ones. While a function loads, the last result stays."""
+        functions = list(functions)
+        loaded = [(name, declaration) for name, declaration in functions if declaration is not None]
+        if len(loaded) == len(functions) and (loaded != self._functions or self._warnings is None):
+            previous, self._functions = self._warnings or [], loaded
+            self._warnings = self._find_unmatched()
+            for warning in self._warnings:
+                if warning not in previous:
+                    _log.warning("%s", warning)
+        return None if self._warnings is None else [asdict(warning) for warning in self._warnings]
+
+    def _find_unmatched(self) -> list[UnmatchedName]:
+        written = {declaration.stream for _, declaration in self._functions}
+        if READINGS in written:
+            written.add(READINGS_TEXT)
+        named = [("[agent] stream_priorities", stream) for stream in self._prioritized]
+        named += [(f"function {name}", declaration.reads) for name, declaration in self._functions if declaration.reads]
+        unmatched = [(setting, stream) for setting, stream in named if stream not in written]
+        return [
+            UnmatchedName(
+                f"{setting} on {self._device}", "stream", stream, "no function of this device writes",
+                find_nearest(stream, written), list_examples(written),
+            )
+            for setting, stream in unmatched[:WARNINGS_MAX]
+        ]  # fmt: skip
