@@ -40,9 +40,22 @@ def load_ours(package: str) -> None:
 
 
 def no_attribute(package: str, name: str) -> Exception:
-    """What to raise where our `package` has no `name`: a person may have meant a file of theirs."""
-    for folder in [] if name.startswith("__") else sys.path:
-        file = os.path.join(folder, f"{package}.py")
-        if os.path.isfile(file):
-            return NameTakenError(package, file)
-    return AttributeError(f"module {package!r} has no attribute {name!r}")
+    """Return the error for the `__getattr__` of our `package` to raise when it has no attribute `name`.
+
+    It names a user's file with the package's name, if there is one, because the user may have meant that file. It is
+    an AttributeError, on which `hasattr` and `from package import submodule` rely, except in an import that must fail.
+    """
+    from importlib.util import find_spec
+
+    missing = f"module {package!r} has no attribute {name!r}"
+    files = (os.path.join(folder, f"{package}.py") for folder in sys.path)
+    file = next(filter(os.path.isfile, files), None)
+    if file is None or name.startswith("__") or not name.isidentifier() or find_spec(f"{package}.{name}"):
+        return AttributeError(missing)
+    taken = NameTakenError(package, file)
+    # `from package import name` would replace an AttributeError with a message that does not mention the file. Only
+    # the caller's frame tells that statement from `hasattr`.
+    caller = sys._getframe(1).f_back  # noqa: SLF001 - documented, and cheaper for a device than importing inspect
+    if caller is not None and caller.f_globals.get("__package__") == "importlib":
+        return taken
+    return AttributeError(f"{missing}: {taken}")

@@ -50,6 +50,26 @@ def test_files_with_our_names_are_in_nobodys_way(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
+    ("package", "first_use", "submodule"),
+    [
+        ("lake", "edgewater.open", "register"),
+        ("edge_agent", "edgewater.every", "spool_file"),
+        ("stream_jobs", "edgewater.Job", "log"),
+    ],
+)
+def test_unused_file_with_our_name_breaks_neither_submodule_imports_nor_hasattr(
+    tmp_path: Path, package: str, first_use: str, submodule: str
+) -> None:
+    (tmp_path / f"{package}.py").write_text("raise SystemExit('this was run')")
+    result = run(
+        tmp_path,
+        f"import edgewater, sys\n{first_use}\nfrom {package} import {submodule}\n"
+        f"print({submodule}.__name__, hasattr(sys.modules['{package}'], 'pytest_plugins'))",
+    )
+    assert (result.stdout, result.stderr) == (f"{package}.{submodule} False\n", "")
+
+
+@pytest.mark.parametrize(
     "script",
     [
         "import lake\n" + JOB,
