@@ -29,16 +29,17 @@ class Mark(NamedTuple):
 def marks_of(path: Path, extents: Iterable[int]) -> list[Mark]:
     """The marks of a file at these extents, as far as it reaches, and last the one of all of it. StopError: it cannot
     be read."""
-    wanted = sorted(extents, reverse=True)
+    content, wanted = content_of(path), sorted(set(extents), reverse=True)
     digest, at, found = hashlib.sha256(), 0, []
-    for piece, length in _pieces(path, content_of(path)):
+    for piece, length in _pieces(path, content):
         start = 0
         while wanted and wanted[-1] <= at + length:
-            # Rows come one by one, so an extent within a piece is one of bytes.
-            end = wanted.pop() - at if length == len(piece) else len(piece)
+            extent = wanted.pop()
+            # An extent counts the bytes of a text, but the rows of other files, where each piece is one row.
+            end = extent - at if content.kind == "text" else (extent - at) * len(piece)
             digest.update(piece[start:end])
             start = end
-            found.append(Mark(at + min(end, length), digest.hexdigest()))
+            found.append(Mark(extent, digest.hexdigest()))
         digest.update(piece[start:])
         at += length
     if not found or found[-1].extent != at:

@@ -5,15 +5,19 @@ from __future__ import annotations
 import gzip
 import io
 import random
+import zipfile
 from collections import Counter
 from pathlib import Path
 from typing import Any
 
+import pyarrow.csv
+import pyarrow.parquet
 import pytest
 
 from edge_agent.agent_settings import AgentSettings
 from edge_agent.cli.import_files import expired_lines
 from edge_agent.files import import_run
+from edge_agent.files.file_marks import marks_of
 from edge_agent.files.import_known import Wanted, found_or_planned
 from edge_agent.files.import_run import Importing, Tally
 from edge_agent.files.import_store import Imported, Store
@@ -102,6 +106,49 @@ def test_the_same_file_again_sends_nothing_and_one_that_has_grown_only_its_new_r
         more.writelines(map(line, range(20, 25)))
     assert site.run(path)[1].rows == 5
     assert sorted(site.readings()) == sorted(each for at in range(25) for each in of(at, "house"))
+
+
+def write_table(path: Path, rows: range) -> Path:
+    """Write these rows as CSV, Parquet or a spreadsheet, depending on the suffix of `path`."""
+    text = HEADER + "".join(map(line, rows))
+    if path.suffix == ".csv":
+        path.write_text(text)
+    elif path.suffix == ".parquet":
+        pyarrow.parquet.write_table(pyarrow.csv.read_csv(io.BytesIO(text.encode())), path)
+    else:
+        cells = (
+            "".join(f'<c t="inlineStr"><is><t>{cell}</t></is></c>' for cell in row.split(","))
+            for row in text.splitlines()
+        )
+        sheet = "".join(f"<row>{row}</row>" for row in cells)
+        relation = '<Relationships><Relationship Id="r1" Type="{}" Target="{}"/></Relationships>'
+        kinds = "http://schemas.openxmlformats.org/officeDocument/2006/relationships"
+        with zipfile.ZipFile(path, "w") as book:
+            book.writestr("_rels/.rels", relation.format(f"{kinds}/officeDocument", "xl/workbook.xml"))
+            book.writestr("xl/workbook.xml", '<workbook><sheets><sheet name="a" r:id="r1"/></sheets></workbook>')
+            book.writestr("xl/_rels/workbook.xml.rels", relation.format(f"{kinds}/worksheet", "worksheets/a.xml"))
+            book.writestr("xl/worksheets/a.xml", f"<worksheet><sheetData>{sheet}</sheetData></worksheet>")
+    return path
+
+
+@pytest.mark.parametrize("suffix", [".xlsx", ".parquet"])
+def test_spreadsheet_or_parquet_file_imported_after_another_again_and_grown_sends_each_row_once(
+    site: Site, tmp_path: Path, suffix: str
+) -> None:
+    site.run(write_table(tmp_path / f"shed{suffix}", range(30, 35)))
+    path = tmp_path / f"house{suffix}"
+    sent = [site.run(write_table(path, range(count)))[1].rows for count in (20, 20, 25, 25, 20)]
+    assert sent == [20, 0, 5, 0, 0]
+    expected = [*(of(at, "shed") for at in range(30, 35)), *(of(at, "house") for at in range(25))]
+    assert sorted(site.readings()) == sorted(reading for row in expected for reading in row)
+
+
+@pytest.mark.parametrize("suffix", [".csv", ".xlsx", ".parquet"])
+def test_marks_of_a_file_equal_the_final_marks_of_its_shorter_versions(tmp_path: Path, suffix: str) -> None:
+    path = tmp_path / f"house{suffix}"
+    final = [marks_of(write_table(path, range(count)), [])[-1] for count in (1, 2, 7)]
+    start, *marks = marks_of(path, [0, *(mark.extent for mark in final), 10**9])
+    assert (start.extent, marks) == (0, final)
 
 
 def test_a_renamed_or_packed_file_is_the_same_and_a_copy_is_another_device(site: Site, tmp_path: Path) -> None:
