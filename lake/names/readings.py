@@ -12,7 +12,7 @@ from collections.abc import Collection
 import pyarrow as pa
 
 from edgewater.errors import EdgewaterError
-from lake.query.wide import names_in
+from lake.query.distinct_values import distinct_values
 from lake.snapshot import Snapshot
 
 __all__ = ["ReadingNames"]
@@ -47,8 +47,9 @@ class ReadingNames:
         unread = [file for file in newest if file not in self._searched]
         batch = unread[:FILES_PER_SEARCH]
         relation = snapshot.with_files(self._table, batch)
+        held = None if relation.rows is None else relation.rows["name"]
         try:
-            names = names_in(batch, relation.filesystem, None if relation.rows is None else relation.rows["name"])
+            names = distinct_values(batch, relation.filesystem, held)
         except (EdgewaterError, OSError, pa.ArrowException) as error:
             if not self.error:
                 _log.warning("cannot check the names of readings in table %s: %s", self._table, error)
