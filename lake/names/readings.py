@@ -49,7 +49,7 @@ class ReadingNames:
         relation = snapshot.with_files(self._table, batch)
         held = None if relation.rows is None else relation.rows["name"]
         try:
-            names = distinct_values(batch, relation.filesystem, held)
+            names = distinct_values(batch, relation.filesystem, held, keep=False)
         except (EdgewaterError, OSError, pa.ArrowException) as error:
             if not self.error:
                 _log.warning("cannot check the names of readings in table %s: %s", self._table, error)

@@ -35,16 +35,25 @@ _cache: dict[tuple[str, str], tuple[str, ...]] = {}
 
 
 def distinct_values(
-    files: Iterable[str], filesystem: FileSystem | None, held: pa.ChunkedArray | None = None, column: str = "name"
+    files: Iterable[str],
+    filesystem: FileSystem | None,
+    held: pa.ChunkedArray | None = None,
+    column: str = "name",
+    *,
+    keep: bool = True,
 ) -> list[str]:
-    """Return the sorted values of `column` in `files` and in `held`, without null."""
+    """Return the sorted values of `column` in `files` and in `held`, without null.
+
+    Without `keep` nothing is added to the cache, for a long-running caller that reads each file once.
+    """
     cached = {file: _cache.get((file, column)) for file in files}
     new = [file for file, values in cached.items() if values is None]
     with ThreadPoolExecutor(min(_THREADS, (os.cpu_count() or 1) * 2)) as pool:
         read = dict(zip(new, pool.map(lambda file: _read_values(file, filesystem, column), new), strict=True))
-    if len(_cache) + len(read) > FILES_CACHED:
-        _cache.clear()
-    _cache.update({(file, column): values for file, values in read.items()})
+    if keep:
+        if len(_cache) + len(read) > FILES_CACHED:
+            _cache.clear()
+        _cache.update({(file, column): values for file, values in read.items()})
     result = {value for values in (cached | read).values() for value in values or ()}
     return sorted(result if held is None else result.union(pc.unique(held).drop_null().to_pylist()))
 

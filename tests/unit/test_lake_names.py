@@ -16,6 +16,7 @@ from lake.names import readings as reading_names
 from lake.names.checker import NameChecker, check_names
 from lake.names.references import Kind, Reference, list_query_references
 from lake.names.watch import NameWatch
+from lake.query import distinct_values
 from lake.tables.staging import Link
 from tests.kit.named_rows import readings_named, stream_rows, texts_named
 
@@ -44,8 +45,10 @@ def filled_lake(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Commits]:
 @pytest.fixture
 def files_read(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     files: list[str] = []
-    names_in = reading_names.names_in
-    monkeypatch.setattr(reading_names, "names_in", lambda batch, *rest: files.extend(batch) or names_in(batch, *rest))
+    read_values = distinct_values._read_values
+    monkeypatch.setattr(
+        distinct_values, "_read_values", lambda file, *rest: files.append(file) or read_values(file, *rest)
+    )
     return files
 
 
@@ -139,6 +142,7 @@ def test_each_file_is_read_once_and_none_after_the_name_is_found(lake: Commits, 
         checker.check(lake.snapshot(), reading("rpm"))
         checker.check(lake.snapshot(), reading("rpm"))
     assert files_read == lake.snapshot().files("readings")[:1:-1]
+    assert not {file for file, _ in distinct_values._cache} & {*files_read}
 
 
 def test_search_is_limited_to_the_newest_files_and_says_so(
