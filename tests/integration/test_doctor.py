@@ -29,8 +29,19 @@ def test_an_open_deployment_fails_and_a_guarded_one_does_not(tmp_path: Path) -> 
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     reports: dict[str, dict[str, Any]] = json.loads(done.stdout)
-    assert {name: report["status"] for name, report in reports.items()} == {"open": 1, "guarded": 0, "lawless": 1}
-    bad = [one["evidence"] for one in reports["open"]["findings"] if one["grade"] == "failed"]
+    failed = {
+        name: [one["evidence"] for one in report["findings"] if one["grade"] == "failed"]
+        for name, report in reports.items()
+    }
+    assert {name: report["status"] for name, report in reports.items()} == {
+        name: int(bool(failures)) for name, failures in failed.items()
+    }
+    # One day, the Python that runs this test gets no more fixes, and the doctor rightly fails everything for that.
+    bad, guarded, (lawless,) = (
+        [evidence for evidence in failed[name] if "has had no security fixes since" not in evidence]
+        for name in ("open", "guarded", "lawless")
+    )
+    assert guarded == []
     for evidence in (
         "mqtt at 0.0.0.0:1883 serves clients without certificate, name and password",
         "mqtt at 0.0.0.0:1883: other machines reach it, in plain text",
@@ -41,5 +52,4 @@ def test_an_open_deployment_fails_and_a_guarded_one_does_not(tmp_path: Path) -> 
         assert any(evidence in one for one in bad), (evidence, bad)
     good = reports["guarded"]["categories"]
     assert {good[name] for name in list(good)[:3]} == {good["insecure data transfer and storage"]} == {"ok"}
-    (lawless,) = [one["evidence"] for one in reports["lawless"]["findings"] if one["grade"] == "failed"]
     assert lawless.endswith("identity reads messages of all devices (#)")
