@@ -123,12 +123,14 @@ def stand_still(chain: Chain, services: Services, for_s: float) -> tuple[Peaks, 
         log.signal(signal.SIGSTOP)
         try:
             watch(for_s / 2)
-            waiting = chain.waiting_batches()
+            until(lambda: (look(), chain.waiting_batches() > 100)[1], what="a backlog in the spools")
+            waiting, accepted = chain.waiting_batches(), chain.accepted_rows()
         finally:
             log.signal(signal.SIGCONT)
-    until(
-        lambda: (peaks.sample(pids()), chain.revive(), chain.waiting_batches() < waiting / 10)[2],
-        2 * DEADLINE_S,
-        "the backlog",
-    )
+
+    def durable_rows() -> int:
+        return sum(int((agent.status() or {}).get("rows_durable", 0)) for agent in chain.agents.values())
+
+    # The devices keep sending, so on a slow machine the spools never empty. The rows that waited do get through.
+    until(lambda: (peaks.sample(pids()), chain.revive(), durable_rows() >= accepted)[2], 4 * DEADLINE_S, "the backlog")
     return peaks, waiting

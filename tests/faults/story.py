@@ -106,7 +106,6 @@ def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[st
         comparison = chain.landed(_SETTLE_S)
         assert comparison.equal, comparison
         assert not (unstored := chain.unstored()), unstored
-    assert waiting > 100, "the devices did not wait: no pressure"
     assert peaks.buffer_bytes <= BUFFER_BYTES_MAX + BATCH_BYTES_MAX, "one message more may come to a full buffer"
     figures = (
         f"{services.kind}: lake refused writes for {for_s:g} s under load, the log stood still for half of it: "
