@@ -63,6 +63,7 @@ class Pinned:
     number: int
     offsets: Mapping[tuple[str, int], int]
     _storage: Storage
+    _coordinator: Coordinator
     _identity: bytes
     _checkpoint: bytes
     _files: tuple[str, ...]
@@ -74,7 +75,7 @@ class Pinned:
         """The lake as it is now. RetryError."""
         identity = storage.read(layout.IDENTITY)
         assert identity is not None, "an open lake has one"
-        return coordinator.view(lambda log_state: _pinned(storage, identity, log_state))
+        return coordinator.view(lambda log_state: _pinned(storage, coordinator, identity, log_state))
 
     def copy_states(self, target: Path) -> None:
         """Create `target` and copy the jobs' state files. Call this first: a job deletes them when it moves on."""
@@ -90,15 +91,16 @@ class Pinned:
         Raises:
             StopError: a data file is damaged both in the lake and in `earlier`.
         """
+        # The Delta logs come first, because their old versions may be cleaned up while the data files are copied.
+        for table, version in self._versions.items():
+            for path in self._delta_log(table, version):
+                self._copy(path, target)
         copied = CopiedFiles()
         for path in self._files:
             (target / path).parent.mkdir(exist_ok=True)
             copied.checksums[path], is_linked = self._link_or_copy(path, target, earlier, warn)
             if not is_linked:
                 copied.written.add(path)
-        for table, version in self._versions.items():
-            for path in self._delta_log(table, version):
-                self._copy(path, target)
         for path, content in (layout.checkpoint_path(self.number), self._checkpoint), (layout.IDENTITY, self._identity):
             with (target / path).open("xb") as file:
                 file.write(content)
@@ -131,7 +133,8 @@ class Pinned:
         if not is_intact:
             warn(f"{earlier.folder / path} is damaged or missing; copying it from the lake again")
         elif self._has_changed(path, expected):
-            warn(f"{source} is damaged or missing; replace it with {target.name}/{path} of the new backup")
+            if self._storage.size(path) is not None or self._is_live(path):
+                warn(f"{source} is damaged or missing; replace it with {target.name}/{path} of the new backup")
             if _link(earlier.folder / path, target / path):
                 return expected, True
             copy_file(earlier.folder / path, target / path)
@@ -145,6 +148,11 @@ class Pinned:
                 "backup that passes `edgewater backup --verify`"
             )
         return expected, False
+
+    def _is_live(self, path: str) -> bool:
+        """Return True if the lake still lists this data file. Maintenance may have replaced it since it was pinned."""
+        _, table, name = path.split("/", 2)
+        return self._coordinator.view(lambda log_state: name in log_state.tables[table].files)
 
     def _has_changed(self, path: str, expected: Checksum) -> bool:
         """Return True if the lake's own data file, which must never change, differs from `expected`."""
@@ -239,7 +247,7 @@ def _state_blobs(state: LogState) -> Iterator[Blob]:
         yield from (blob for blob in blobs if blob is not None)
 
 
-def _pinned(storage: Storage, identity: bytes, log_state: LogState) -> Pinned:
+def _pinned(storage: Storage, coordinator: Coordinator, identity: bytes, log_state: LogState) -> Pinned:
     state = decode_checkpoint(encode_checkpoint(log_state), log_state.number, log_state.parameters)
     versions = dict(state.published.versions) if state.published else {}
     # What waits to be applied still needs the files that it removes.
@@ -263,6 +271,7 @@ def _pinned(storage: Storage, identity: bytes, log_state: LogState) -> Pinned:
         state.number,
         {key: chain.offset for key, chain in state.chains.items() if chain.topic_id},
         storage,
+        coordinator,
         identity,
         encode_checkpoint(state),
         tuple(f"{layout.table_folder(name)}/{path}" for name, path in sorted(files)),

@@ -10,7 +10,6 @@ import contextlib
 import errno
 import fcntl
 import hashlib
-import itertools
 import os
 import re
 import secrets
@@ -176,16 +175,17 @@ def publish_backup(partial: Path, folder: Path, started_at: float) -> Path:
     """Give a finished backup its name, and return its path. Further backups of the same second get a number."""
     name = time.strftime("edgewater-%Y%m%dT%H%M%SZ", time.gmtime(started_at))
     numbers = [int(path.name[len(name) + 1 :] or 1) for path in folder.glob(f"{name}*") if _NAME.fullmatch(path.name)]
-    for number in itertools.count(max(numbers, default=0) + 1):
-        path = folder / (name if number == 1 else f"{name}-{number}")
+    number = max(numbers, default=0) + 1
+    while True:
         try:
-            partial.rename(path)
-            break
+            path = partial.rename(folder / (name if number == 1 else f"{name}-{number}"))
         except OSError as error:
             if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
                 raise
-    sync_folder(folder)
-    return path
+            number += 1
+        else:
+            sync_folder(folder)
+            return path
 
 
 def delete_backup(backup: Path, stack: StackIdentity) -> None:
