@@ -20,6 +20,7 @@ import msgspec
 
 from edgewater.errors import StopError, quoted
 from edgewater.file_copies import Checksum, check_database, compute_checksum
+from edgewater.unreadable import UNREADABLE
 from lake.commits import open_commits
 from lake.copying import find_damage
 from stream_jobs.log.copying import DATABASES
@@ -117,7 +118,7 @@ def read_manifest(backup: Path) -> Manifest:
             _check_listing(manifest)
     except OSError as error:
         raise StopError(f"cannot read {path}: {error.strerror}; check its owner and the disk") from error
-    except (ValueError, RecursionError, msgspec.ValidationError) as error:
+    except (ValueError, *UNREADABLE) as error:
         raise StopError(f"the manifest {path} is damaged: {error}; use another backup") from error
     return manifest
 
