@@ -114,6 +114,14 @@ def check_console(
         chart = series(snapshot, device, middle_s - before_s, middle_s + after_s, points, names)
         yield from _check_series(chart, reference, device, names)
 
+    # A second device must not get the results that were cached for the first.
+    others = reference.query(f"SELECT min(device) FROM readings_1m WHERE device <> {quote(device)}").rows
+    for name in (device, others[0][0] or "absent"):
+        yield from _check_last_values(snapshot, reference, name)
+    yield from _check_latest_values(snapshot, reference)
+
+
+def _check_last_values(snapshot: Snapshot, reference: Reference, device: str) -> Iterator[str]:
     last = [(row["name"], row["value"], row["at"]) for row in last_values(snapshot, device)]
     sql = "SELECT name, {value}, epoch(max(ts)) FROM {table} WHERE device = {device} GROUP BY name"
     expected = [
@@ -124,8 +132,6 @@ def check_console(
     ]  # fmt: skip
     if difference := describe_difference(Answer([], last), Answer([], expected)):
         yield f"last_values of {device:.50}: {difference}"
-
-    yield from _check_latest_values(snapshot, reference)
 
 
 def _check_latest_values(snapshot: Snapshot, reference: Reference) -> Iterator[str]:

@@ -60,6 +60,8 @@ class QueryGenerator:
             # DuckDB answers from statistics only if it can do so for every aggregate of the query.
             ends = ", ".join(f'min("{name}"), max("{name}")' for name in floats)
             yield Query(f"SELECT count(*), {ends} FROM {table}")
+            # Only NaN and infinity are this high, and Parquet's bounds leave NaN out.
+            yield Query(f'SELECT count(*) FROM {table} WHERE "{self._rng.choice(floats)}" > 1e9')
         for _ in range(count):
             yield self._rng.choice((self._aggregate, self._aggregate, self._group, self._top, self._filter))(table)
 
