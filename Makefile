@@ -12,6 +12,9 @@ SEED ?=
 SERVICES ?= embedded
 SEEDS ?= 2000
 ARGUMENTS ?=
+# A file stays on one worker, because its tests may share servers. The hash seed fixes the order of sets.
+PYTEST := PYTHONHASHSEED=0 $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder
+QUICK_FOLDERS := tests/unit tests/property tests/golden tests/simulation tests/house tests/released tests/integration
 BENCHMARKS := device functions mqtt_broker mapping table_files lake_speed queries lake_store log_beside_kafka devices end_to_end guarantee
 
 # A terminal, a home directory or somebody's own pip settings are not relied on.
@@ -23,10 +26,10 @@ unexport PYTHONPATH PYTHONHOME
 # The tests start thousands of processes; without its cache each would compile all of Edgewater anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install demo test test-all chaos simulate fuzz lint format types imports audit build light-install bench reference lock clean
+.PHONY: help install demo test test-stories test-crash-points test-released test-all chaos simulate fuzz lint format types imports audit build light-install bench reference lock clean
 
 help:  ## this list
-	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 16
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 20
 
 install: $(STAMP)  ## the environment in .venv
 
@@ -62,11 +65,21 @@ $(STAMP): $(LOCK) pyproject.toml
 demo: $(STAMP)  ## the whole path on this machine: readings of this computer, into a lake, in a minute
 	@$(BIN)/edgewater demo
 
-test: $(STAMP)  ## unit, property, golden, simulation, house and embedded integration tests: Python only, in about 3 minutes
-	@EDGEWATER_REQUIRE=embedded $(BIN)/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder -m "not long and not real" $(ARGUMENTS) tests/unit tests/property tests/golden tests/simulation tests/house tests/released tests/integration
+test: $(STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about two minutes
+	@EDGEWATER_REQUIRE=embedded $(PYTEST) -n 3 -m "not long and not real" $(ARGUMENTS) $(QUICK_FOLDERS)
 
-test-all: $(STAMP)  ## everything .ci/run checks, with real services, timed per suite
-	@$(BIN)/python -m tests.kit.suites
+test-stories: $(STAMP)  ## one story for each feature, on real Mosquitto, Kafka, S3, PostgreSQL and Chromium
+	@$(BIN)/python -m tests.kit.prepare_kafka
+	@$(PYTEST) -n 3 -x -m story $(ARGUMENTS) tests
+
+test-crash-points: $(STAMP)  ## kill -9 at the core crash points, from the spool to the lake
+	@$(PYTEST) -x -m core $(ARGUMENTS) tests/faults/test_crash_points.py
+
+test-released: $(STAMP)  ## the data and processes of earlier releases, where `make test` leaves them out
+	@$(PYTEST) -n 2 -x -m "long or real" $(ARGUMENTS) tests/released
+
+test-all: $(STAMP)  ## every suite, with a new seed (or SEED=s); needs the programs that .ci/install installs
+	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tests.kit.suites
 
 chaos: $(STAMP)  ## random faults for MINUTES=n with SEED=s on SERVICES=embedded or real, held against the ledgers
 	@$(BIN)/python -m tests.faults.story --minutes "$(MINUTES)" --services "$(SERVICES)" $(if $(SEED),--seed "$(SEED)")

@@ -53,7 +53,7 @@ if "TMPDIR" not in os.environ and _MEMORY.is_dir() and shutil.disk_usage(_MEMORY
     os.environ["TMPDIR"] = tempfile.tempdir = str(_MEMORY)
 
 _REAL_FIXTURES = frozenset({"mosquitto", "kafka", "kafka_session", "moto"})
-_CHOICES = ("any_log", "bootstrap", "services")
+_CHOICES = ("any_log", "bootstrap", "broker", "services")
 """Fixtures with a parameter that says which services they start."""
 _BAD_SKIPS = pytest.StashKey[list[str]]()
 
@@ -78,10 +78,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark tests that start Mosquitto, Kafka or moto as `real`, through a fixture or its parameter.
 
-    Files with long tests come first, so that no worker is left with one at the end (see tests/kit/suites.py)."""
+    Files with long tests come first, so that no worker is left with one at the end."""
     for item in items:
         parameters = getattr(getattr(item, "callspec", None), "params", {})
-        real = {parameters.get(name) for name in _CHOICES} & {"real", "kafka"}
+        real = {parameters.get(name) for name in _CHOICES} & {"real", "kafka", "mosquitto"}
         if real or _REAL_FIXTURES & set(getattr(item, "fixturenames", ())):
             item.add_marker(pytest.mark.real)
         own = item.get_closest_marker("timeout")

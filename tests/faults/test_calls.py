@@ -85,6 +85,7 @@ def test_fifty_devices_of_which_some_are_always_in_trouble(mesh, seed, record_pr
     assert min(results["safe"], results["once"]) > results["alone"]
 
 
+@pytest.mark.story
 def test_what_is_tried_again_and_what_is_not(mesh) -> None:
     """A failure of what is safe, while the budget lasts; a device that is gone, always; nothing else."""
     broker, _, port = mesh

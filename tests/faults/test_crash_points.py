@@ -18,6 +18,24 @@ POINTS = crash_points()
 pytestmark = pytest.mark.timeout(420)
 HERE = [point for point in POINTS if not covered_by(point.name)]
 POINTS_MIN = 40
+CORE_POINTS = {
+    "agent.spool.before_commit",
+    "agent.spool.after_commit",
+    "agent.send.after",
+    "agent.trim.before_commit",
+    "bridge.append.started",
+    "bridge.append.after",
+    "bridge.checkpoint.before",
+    "log.append.after",
+    "log.acknowledge.before",
+    "log.recover.cut",
+    "worker.decide.before",
+    "worker.decide.after",
+    "lake.decide.after_link",
+    "lake.apply.after_commit",
+    "lake.compact.after_decide",
+}
+"""The points that CI tries: both sides of each step at which one service takes over responsibility for a row."""
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +51,10 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PointsWorld]:
     )
 
 
-@pytest.mark.parametrize("point", HERE, ids=[point.name for point in HERE])
+@pytest.mark.parametrize(
+    "point",
+    [pytest.param(point, id=point.name, marks=[pytest.mark.core] * (point.name in CORE_POINTS)) for point in HERE],
+)
 def test_a_kill_at(point: CrashPoint, world: PointsWorld) -> None:
     """The process that owns the point dies there and starts again: each accepted row lands once."""
     world.die_at(point)
@@ -55,6 +76,11 @@ def test_another_test_kills_at(point: CrashPoint) -> None:
     if killed:
         assert (Path(killed) / point.name).exists(), f"{test} ran, and no process killed itself at {point.name}"
         print("count: 1 crash points tested")
+
+
+@pytest.mark.core
+def test_every_core_point_exists() -> None:
+    assert not CORE_POINTS - {point.name for point in HERE}
 
 
 def test_the_list_is_whole() -> None:

@@ -133,6 +133,7 @@ def test_equal_to_the_model(tmp_path, seed) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
+@pytest.mark.story
 @pytest.mark.long
 @pytest.mark.timeout(400)
 def test_equal_to_the_model_after_a_full_disk(tmp_path) -> None:

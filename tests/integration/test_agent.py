@@ -22,6 +22,8 @@ from tests.kit.required import mosquitto_binary, requires
 from tests.kit.services import EmbeddedMqtt, Server
 from tests.kit.wait import DEADLINE_S, until
 
+pytestmark = pytest.mark.long
+
 DEVICE = "pump-7"
 COUNTING = """
 from edge_agent import every
@@ -93,6 +95,7 @@ def url(broker: Any) -> str:
     return f"mqtt://127.0.0.1:{broker.port}"
 
 
+@pytest.mark.story
 def test_what_was_accepted_arrives(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     """Rows of a function go through spool and broker in order; on SIGTERM the agent drains and ends with status 0."""
     with Agent(tmp_path, url(broker)) as agent:
@@ -108,6 +111,7 @@ def test_what_was_accepted_arrives(tmp_path: Path, broker: Any, responder: Ackno
     assert (header.device, header.stream, header.function) == (DEVICE, "readings", "counting")
 
 
+@pytest.mark.story
 def test_the_built_in_function(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     """Without a file the agent measures this machine."""
     with Agent(tmp_path, url(broker), file=None) as agent:
@@ -119,7 +123,6 @@ def test_the_built_in_function(tmp_path: Path, broker: Any, responder: Acknowled
     assert {"load_1m", "memory_used_bytes", "cpu_percent"} <= set(names)
 
 
-@pytest.mark.long
 def test_a_broker_that_is_killed_loses_nothing(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     """kill -9 of the broker, twice, with batches under way: what it had acknowledged and lost is sent again."""
     with Agent(tmp_path, url(broker)) as agent:
@@ -133,6 +136,7 @@ def test_a_broker_that_is_killed_loses_nothing(tmp_path: Path, broker: Any, resp
     assert sorted(responder.accepted) == agent.ledger()
 
 
+@pytest.mark.story
 def test_an_agent_that_is_killed_loses_nothing(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     """kill -9 of the agent, three times: each start makes a new epoch, drains the old ones, and closes each of them."""
     agent = Agent(tmp_path, url(broker))
@@ -150,7 +154,6 @@ def test_an_agent_that_is_killed_loses_nothing(tmp_path: Path, broker: Any, resp
     assert {epoch for _, epoch in responder.closed} == epochs - {max(epochs)}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("point", CRASH_POINTS)
 def test_a_crash_at_any_point_loses_nothing(tmp_path: Path, embedded_mqtt: Any, point: str) -> None:
     """Killed before or after a commit, a send, a trim: after a restart everything accepted has arrived once."""
@@ -246,6 +249,7 @@ def test_mqtt_5(tmp_path: Path, mosquitto: Any) -> None:
         assert sorted(responder.accepted) == agent.ledger()
 
 
+@pytest.mark.story
 def test_a_full_spool_lets_functions_wait(tmp_path: Path, embedded_mqtt: Any) -> None:
     """Without a bridge a spool with policy reject fills up to its bound, then functions wait; nothing is dropped."""
     file = (

@@ -100,6 +100,7 @@ class Cloud:
         self.stop()
 
 
+@pytest.mark.story
 @pytest.mark.timeout(600)
 def test_from_nothing_to_rows_and_back_to_nothing(tmp_path: Path) -> None:
     """In an empty root folder: installed, its unit's commands run as its user and bring rows into a lake; a version

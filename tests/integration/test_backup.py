@@ -39,6 +39,7 @@ def compared(directory: Path) -> Comparison:
     return compare(sorted((directory / "agent").glob("*/spool.sqlite")), directory / "lake")
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_a_copy_of_a_busy_stack_goes_on_where_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Rows keep coming while it is copied, twice; the original is killed; in what is restored each row is once."""
@@ -80,6 +81,8 @@ def test_a_copy_of_a_busy_stack_goes_on_where_it_was(tmp_path: Path, monkeypatch
     assert (found.missing, found.doubled) == (0, 0), found
 
 
+@pytest.mark.story
+@pytest.mark.long
 def test_a_full_disk_leaves_no_half_copy(tmp_path: Path) -> None:
     """Neither a backup nor a restore leaves anything. With enough space, the mount point can be restored into."""
     requires("small-disk")
@@ -108,6 +111,7 @@ def test_a_full_disk_leaves_no_half_copy(tmp_path: Path) -> None:
         subprocess.run(["umount", "--lazy", disk], check=True)
 
 
+@pytest.mark.story
 def test_tables_in_a_bucket(tmp_path: Path, moto: Moto, monkeypatch: pytest.MonkeyPatch) -> None:
     """They come into the copy, and go into another bucket."""
     for name, value in moto.environment().items():

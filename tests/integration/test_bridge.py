@@ -90,6 +90,8 @@ def _check(services: Services, devices: list[ScriptedDevice]) -> None:
             assert deduplicated[device.name, device.epoch, seq] == [(Kind.BATCH, bytes(body))], (device.name, seq)
 
 
+@pytest.mark.long
+@pytest.mark.story
 def test_batches_are_in_the_log_once_and_a_clean_end_leaves_a_checkpoint(services: Services) -> None:
     """Three devices; SIGTERM ends with status 0; the next start reads nothing behind its checkpoints."""
     devices = [ScriptedDevice(services.mqtt_url, f"pump-{n}") for n in range(3)]

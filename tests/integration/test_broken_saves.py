@@ -89,6 +89,7 @@ def kill(up: Running, *names: str) -> None:
         os.kill(json.loads((up.directory / "run" / f"{name}.json").read_text())["pid"], signal.SIGKILL)
 
 
+@pytest.mark.story
 def test_services_killed_after_broken_saves_come_back_with_the_last_good_versions(up: Running, tmp_path: Path) -> None:
     (tmp_path / "plant.toml").write_text(
         SETTINGS.format(name="too hot", folder=tmp_path) + "[log]\ndir = '/dev/null'\n"

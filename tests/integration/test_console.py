@@ -86,6 +86,7 @@ def test_what_runs_is_on_the_pages(console: str) -> None:
             assert events.readline() == b"\n"
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_a_file_lands_as_by_the_command_line(console: str, tmp_path: Path) -> None:
     """Chosen in a browser, with its question answered; afterwards the command finds nothing new in the same file."""
@@ -109,6 +110,7 @@ def test_a_file_lands_as_by_the_command_line(console: str, tmp_path: Path) -> No
     assert "all 50 rows are there, device attic" in again.stdout
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_an_alarm_is_confirmed_and_a_device_gets_a_name(console: str, tmp_path: Path) -> None:
     """In a browser; a key that there is not is said at its place."""
@@ -145,6 +147,7 @@ def test_a_stack_that_does_not_run_has_a_console_of_its_own(tmp_path: Path) -> N
         assert process.stdout.read() == ""
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_every_page_works_in_a_browser(console: str, tmp_path: Path) -> None:
     """On a phone: nothing on the browser's console, nothing wider than the screen, names stay text."""

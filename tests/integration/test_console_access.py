@@ -62,6 +62,7 @@ def test_its_certificate_is_from_the_stacks_authority(tmp_path: Path, port: str)
     connection.close()
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_somebody_signs_in_on_a_phone(tmp_path: Path, port: str) -> None:
     """Back to the page that was asked for, also after a wrong password; a new password signs out at once, and a link

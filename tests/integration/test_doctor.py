@@ -17,6 +17,7 @@ from tests.kit.wait import DEADLINE_S
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.story
 @pytest.mark.real
 def test_an_open_deployment_fails_and_a_guarded_one_does_not(tmp_path: Path) -> None:
     """In a network of their own: what is open is named with its address, and what is guarded is ok for the same

@@ -17,6 +17,8 @@ from tests.kit.processes import Product, edgewater
 from tests.kit.services import Server
 from tests.kit.wait import DEADLINE_S, until
 
+pytestmark = pytest.mark.long
+
 DEVICE = "shed-3"
 CHAIN = """
 from edge_agent import every, on_stream, on_topic
@@ -97,6 +99,7 @@ def listening(product: Product, *names: str) -> None:
     until(ready, what=f"{names} to run: {product.tail()}")
 
 
+@pytest.mark.story
 def test_a_message_goes_through_a_chain(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
@@ -120,6 +123,7 @@ def test_a_message_goes_through_a_chain(
     assert states(product)["warm"]["trigger"] == 'on_stream("readings")'
 
 
+@pytest.mark.story
 def test_topics_are_subscribed_again_after_a_reconnect(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     """The broker is killed and comes back: the function hears messages again."""
     with agent(tmp_path, broker.port, CHAIN) as product:
@@ -137,6 +141,7 @@ def test_topics_are_subscribed_again_after_a_reconnect(tmp_path: Path, broker: A
         assert product.terminate() == 0
 
 
+@pytest.mark.story
 def test_a_message_is_given_once_to_a_function_that_crashes(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
@@ -173,7 +178,6 @@ def worker(message):
         assert product.terminate() == 0
 
 
-@pytest.mark.long
 def test_a_flood_of_messages_is_bounded(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
@@ -228,7 +232,6 @@ def test_reports_say_what_troubles_the_device(tmp_path: Path, broker: Any, respo
     assert "functions_0.py:4" in responder.reports[-1].problem
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -276,7 +279,7 @@ def record(message):
 """
 
 
-@pytest.mark.long
+@pytest.mark.story
 def test_reload_keeps_messages_and_repeats_retained_ones(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:

@@ -85,6 +85,7 @@ def up(tmp_path_factory):
         stack.interrupt()
 
 
+@pytest.mark.story
 def test_a_flask_file_answers_as_it_is(up) -> None:
     """By each of the three ways, with its own status, headers and bytes."""
     assert up.do("devices", "set", "boiler-7", "site=Süd 1", "--new").returncode == 0
@@ -176,6 +177,7 @@ def test_the_console_shows_calls_and_their_routes(up, tmp_path) -> None:
             assert browser.errors == []
 
 
+@pytest.mark.story
 @pytest.mark.real
 def test_certificates_rules_and_an_upgrade(tmp_path) -> None:
     """Only who has a rule may call, until it is revoked; one file is upgraded and taken back while the other stays."""

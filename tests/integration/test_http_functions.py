@@ -109,6 +109,7 @@ def hello(tmp_path: Path) -> Iterator[Agent]:
         yield agent
 
 
+@pytest.mark.story
 def test_the_example_runs_unmodified(hello: Agent) -> None:
     """It answers, its log says where, and its counters are in the status file."""
     port = hello.port_of("hello_flask")

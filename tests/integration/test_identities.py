@@ -87,6 +87,7 @@ def let_in(identity: Path, port: int) -> bool:
             return False
 
 
+@pytest.mark.story
 @pytest.mark.real
 @pytest.mark.long
 def test_an_identity_from_its_token_to_its_end(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -62,6 +62,7 @@ def in_lake(up: Running, count: int) -> Counter[Reading]:
     return Counter(zip(*(column.to_pylist() for column in found.columns), strict=True))
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_killed_at_any_moment_the_same_command_goes_on(up: Running, tmp_path: Path) -> None:
     """At each crash point, by kill -9 and by Ctrl-C while it reads; then grown, and once more as a whole."""

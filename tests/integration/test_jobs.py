@@ -94,6 +94,7 @@ def _until_rows(chain: Chain, table: str, count: int) -> list[dict[str, Any]]:
     return rows()
 
 
+@pytest.mark.story
 def test_a_job_beside_the_default_one_killed_again_and_again(chain: Chain, seed: int) -> None:
     """The job's table equals what its step makes of the raw rows, after kill -9 at each point and at random."""
     rng = random.Random(seed)

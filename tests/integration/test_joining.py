@@ -33,6 +33,7 @@ def machines() -> Iterator[tuple[Machine, Machine]]:
         yield found
 
 
+@pytest.mark.story
 def test_a_second_machine_joins_with_one_line(machines: tuple[Machine, Machine], tmp_path: Path) -> None:
     """The line that `up` prints, pasted on the other machine, sends rows from there under its host's name; again it
     goes on; with another machine's name, or half a token, it says what to do. A sensor there has a password."""

@@ -65,6 +65,7 @@ def producer(bootstrap: str) -> Iterator[LogProducer]:
         yield found
 
 
+@pytest.mark.story
 def test_topics_are_made_once_and_checked(bootstrap: str, client: LogClient) -> None:
     """Again: nothing changes. The number of partitions is that of the topic, whatever the settings say."""
     before = client.topic_id(LOG_BATCHES)
@@ -95,6 +96,7 @@ def test_table_one_is_agreed_on(client: LogClient, producer: LogProducer) -> Non
     assert client.offsets(LOG_TABLES, 0) == (0, 1)
 
 
+@pytest.mark.story
 def test_appends_are_answered_in_order_and_can_be_read(client: LogClient, producer: LogProducer) -> None:
     """Offsets are contiguous, times are the log's, values and keys are the same bytes."""
     _, start = client.offsets(LOG_BATCHES, 0)

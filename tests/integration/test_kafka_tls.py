@@ -27,6 +27,7 @@ def refused(what: str, act: Callable[[], object]) -> None:
         print(what, act())
 
 
+@pytest.mark.story
 def test_services_do_what_they_need_and_no_more(tmp_path: Path) -> None:
     """Device to lake over mutual TLS all the way; then a worker that appends, a bridge that deletes, and a device."""
     requires("kafka")

@@ -92,6 +92,7 @@ def _killed(server: Forks, directory: Path, point: str) -> None:
     killed(process, str(directory), _whole, COUNTS, point)
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("point", POINTS)
 def test_a_kill_at(point: str, tmp_path: Path, server: Forks) -> None:
     """Readers see whole transactions right after the kill; another process goes on, and each row is there once."""
@@ -133,6 +134,7 @@ def test_kills_in_a_row(tmp_path: Path, server: Forks) -> None:
     assert _whole(lake.open(directory)) == TRANSACTIONS
 
 
+@pytest.mark.story
 def test_two_processes_on_one_lake(tmp_path: Path) -> None:
     """Two workers that believe in the same partition: one is fenced, nothing is doubled, the other finishes."""
     directory = tmp_path / "lake"

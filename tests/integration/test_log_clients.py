@@ -90,6 +90,7 @@ def test_topics_are_made_listed_described_and_deleted(log: LogServer, admin: Kaf
     assert "made" not in admin.list_topics()
 
 
+@pytest.mark.story
 def test_an_idempotent_producer_and_a_reader(log: LogServer, admin: KafkaAdminClient) -> None:
     """What kafka-python's default producer sends is read back in order, compressed or not, with keys and headers."""
     create(admin, "plain")

@@ -51,6 +51,7 @@ def read_all(log: LogServer) -> list[list[bytes]]:
     return values
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_nothing_acknowledged_is_lost_or_doubled(log: LogServer, seed: int) -> None:
     """An idempotent producer sends through five kills, some with a torn batch left behind; acked equals read."""

@@ -51,6 +51,7 @@ def power_meter(port: int, *values: float) -> Iterator[None]:
         loop.close()
 
 
+@pytest.mark.story
 def test_a_power_meter_is_read_over_modbus(tmp_path: Path) -> None:
     """Again when it was away; what it refuses is an error of that call."""
     from pymodbus.exceptions import ConnectionException

@@ -99,6 +99,8 @@ def deduplicated(log: EmbeddedLog | Any) -> tuple[Counter[tuple[Any, ...]], list
     return rows, letters, len(sessions)
 
 
+@pytest.mark.long
+@pytest.mark.story
 def test_messages_become_rows_and_dead_letters(services: Services) -> None:
     """Each mapping takes its topics, two may take one; what cannot be read is a dead letter; the end is clean."""
     process = mapping(services.directory, services.mqtt_url, services.log)

@@ -82,6 +82,7 @@ def plant(servers: str, **tls: Any) -> Iterator[Plant]:
         yield found
 
 
+@pytest.mark.story
 def test_records_become_rows_once_with_pauses_and_without(services: Services) -> None:
     """The topic is awaited with one message; what came while the process was away is taken, and nothing twice."""
     servers = services.bootstrap_servers

@@ -62,6 +62,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         up.product.kill()
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_prometheus_takes_what_the_page_shows(folder: Path) -> None:
     """Its configuration names the rules that were fetched; the rows of this stack were in the metrics."""
@@ -80,6 +81,7 @@ def test_prometheus_takes_what_the_page_shows(folder: Path) -> None:
             assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_grafana_takes_what_the_page_shows(folder: Path) -> None:
     """The data source is of the kind that the dashboard asks for."""

@@ -127,6 +127,7 @@ def topics_to_try(random_: random.Random) -> list[str]:
     return sorted(set(found))
 
 
+@pytest.mark.story
 def test_brokers_do_what_the_rules_say(site: Site, seed: int) -> None:
     """Every name publishes to many topics and listens to all of them: what arrives is what the function grants."""
     random_ = random.Random(seed)
@@ -159,6 +160,7 @@ def has_received(client: MqttClient, messages: set[tuple[str, bytes]]) -> bool:
     return messages <= set(client.received)
 
 
+@pytest.mark.story
 def test_no_device_crosses_into_another(site: Site) -> None:
     """Foreign batches, hellos, reports, answers, wills and retained messages, and wildcard and shared subscriptions: of
     each the broker lets nothing through, and the device goes on with its own."""

@@ -42,6 +42,7 @@ def client(broker: Broker, name: str, **options: object) -> MqttClient:
     return MqttClient(broker.host, broker.port, name, **options)  # type: ignore[arg-type]
 
 
+@pytest.mark.story
 def test_every_acknowledged_message_arrives_in_its_publishers_order(broker: Broker) -> None:
     """QoS 1 messages of three publishers of 1 B to 200 KB arrive once each, each publisher's in order, bytes intact."""
     sizes = [1, 100, 127, 128, 16_383, 16_384, 17_000, 200_000]

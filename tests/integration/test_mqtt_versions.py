@@ -206,6 +206,7 @@ def test_passwords_and_acl(tmp_path: Path, version: str) -> None:
             assert ("Not authorized" in agent.connection.refused) == (version == "5")
 
 
+@pytest.mark.story
 @pytest.mark.real
 @pytest.mark.parametrize("version", VERSIONS)
 def test_tls_and_client_certificates(tmp_path: Path, version: str, monkeypatch: pytest.MonkeyPatch) -> None:

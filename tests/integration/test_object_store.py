@@ -304,6 +304,7 @@ def _command(*arguments: str) -> int:
     return int(parsed.run(parsed))
 
 
+@pytest.mark.story
 def test_the_commands(place: str, capfd: pytest.CaptureFixture[str]) -> None:
     """query, tables, log and status take the URL as --dir."""
     with lake.open(place, create=True) as here:
@@ -321,6 +322,7 @@ def test_the_commands(place: str, capfd: pytest.CaptureFixture[str]) -> None:
     assert "pi4" in told("status")
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_a_worker_lands_in_a_store(place: str, tmp_path: Path, seed: int) -> None:
     """A worker with --lake s3://..., killed and started again, lands each row once."""
@@ -409,6 +411,7 @@ def test_upkeep_of_a_lake_in_a_store(place: str) -> None:
         assert len([name for name in names if name.endswith(".parquet")]) == 1
 
 
+@pytest.mark.story
 @pytest.mark.usefixtures("store")
 def test_a_program_changes_several_tables_at_once(place: str) -> None:
     """Transactions of people's own programs, snapshots at a time, and the doctor, as in a directory."""

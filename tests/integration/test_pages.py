@@ -19,6 +19,7 @@ PAGES = sorted(
 KAFKA = "$ edgewater kafka up"
 
 
+@pytest.mark.story
 @pytest.mark.long
 @pytest.mark.parametrize(
     "page",

@@ -186,6 +186,7 @@ def chain_rows(made: Made) -> list[tuple[str, int, float | None]]:
     return sorted(((row["device"], row["seq"], row["load"]) for row in _expected(made, "motors")), key=repr)
 
 
+@pytest.mark.story
 @pytest.mark.long
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize("reader", READERS)

@@ -52,6 +52,7 @@ def sent(found: Rules, *events: str) -> list[str]:
     return list(deliver(found, found.receivers["me"], messages(*events)))
 
 
+@pytest.mark.story
 def test_mqtt(mosquitto: Any, tmp_path: Path) -> None:
     """As JSON, or as a lamp takes it, which who comes later sees."""
     with MqttClient(mosquitto.host, mosquitto.port, "home") as client:
@@ -71,6 +72,7 @@ def test_mqtt(mosquitto: Any, tmp_path: Path) -> None:
         assert late.received == [("plant/hall-2/lamp", b"OFF")]
 
 
+@pytest.mark.story
 def test_kafka(embedded_log: Any, tmp_path: Path) -> None:
     """With the device as key, and the message's id."""
     servers = embedded_log.bootstrap_servers
@@ -97,6 +99,8 @@ def test_nobody_there(tmp_path: Path, receiver: str) -> None:
         sent(found, "raised")
 
 
+@pytest.mark.long
+@pytest.mark.story
 def test_postgresql(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The manual's function, as written: a message that comes twice is there once."""
     requires("postgresql")

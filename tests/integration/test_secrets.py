@@ -65,6 +65,7 @@ def forbidding() -> Iterator[int]:
         yield port
 
 
+@pytest.mark.story
 def test_a_refused_password_is_nowhere(tmp_path: Path, refusing: int) -> None:
     """Agent (environment), mapping (file) and their children with --debug: no log, status file, command line or
     function's environment has it; `edgewater status` and `edgewater settings` neither."""

@@ -219,6 +219,7 @@ def _killed_with_everything(services: Services, version: str, body_bytes: int) -
     return found
 
 
+@pytest.mark.story
 @pytest.mark.real
 @pytest.mark.parametrize("version", ["3.1.1", "5"])
 def test_mosquitto_killed_with_full_queues_loses_and_doubles_nothing(

@@ -24,6 +24,7 @@ CRASHES = {
 """Around OUT, between OUT and IN, around IN."""
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_partitions_are_added_under_load_while_bridge_and_worker_are_killed(services: Services, tmp_path: Path) -> None:
     """The bridge dies between OUT and IN and around both, the worker at any moment; about 1/n of the shards move."""

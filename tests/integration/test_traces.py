@@ -24,6 +24,7 @@ HOPS = [
 ]  # fmt: skip
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_a_batch_is_followed_from_the_function_to_the_lake(tmp_path: Path, executed: None) -> None:
     """Each part sends its spans of one trace, in order of time; all keep the same half of the traces; and a row says

@@ -53,6 +53,7 @@ file = "results.jsonl"
 """
 
 
+@pytest.mark.story
 def test_up_and_status_warn_until_each_name_is_corrected_or_appears(tmp_path: Path) -> None:
     texts = {"boiler.py": FUNCTION, "house.py": STEPS, "means.sql": "FROM readings WHERE name = 'pressure'"}
     for name, text in {**texts, "edgewater.toml": SETTINGS.replace("results.jsonl", str(tmp_path / "out"))}.items():

@@ -84,6 +84,7 @@ class Device(Product):
         return until(there, 2 * DEADLINE_S, f"{wanted} of {self.name}")
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_times_in_the_lake_are_right_or_marked(tmp_path: Path) -> None:
     """Rows that waited for the clock, over a kill, land with right times; what went out before has its mark, is in no

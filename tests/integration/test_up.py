@@ -73,6 +73,7 @@ def up(tmp_path: Path) -> Iterator[Running]:
     running.product.kill()
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
     up: Running, tmp_path: Path, embedded_mqtt: EmbeddedMqtt, record_property

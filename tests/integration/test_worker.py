@@ -85,6 +85,7 @@ class _Touch:
         return Path.touch, (self._path,)
 
 
+@pytest.mark.story
 @pytest.mark.long
 def test_two_workers_share_and_one_takes_over(chain: Chain) -> None:
     """Two workers have each a part of the partitions; when one is killed the other goes on with all from the chains."""
@@ -108,6 +109,8 @@ def test_two_workers_share_and_one_takes_over(chain: Chain) -> None:
         chain.expect_everything()
 
 
+@pytest.mark.long
+@pytest.mark.story
 def test_the_log_is_killed_and_comes_back(chain: Chain) -> None:
     """A worker goes on by itself when the log was killed and started again, and ends with 0 on SIGTERM."""
     rng = random.Random(4)

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient, LogProducer
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services
 
 
+@pytest.mark.long
 def test_a_settled_group_owns_every_partition_and_an_unsettled_one_is_not_judged(
     services: Services, tmp_path: Path
 ) -> None:

@@ -4,7 +4,7 @@
 
 - unset: what is missing is skipped, with the command that installs it;
 - `embedded` (`make test`): real services are skipped even where they are installed, so the run stays short;
-- `all` (`make test-all`, .ci/run): what is missing fails the test; only parts in MAY_SKIP are skipped.
+- `all` (.ci/run): what is missing fails the test; only parts in MAY_SKIP are skipped.
 
 **Delivery** and **Bounds**: nothing is kept; what was found is remembered for the life of the process.
 """
@@ -111,7 +111,12 @@ def _chromium() -> str:
     return "" if chromium() else HOW_TO_INSTALL
 
 
+def _shell(name: str) -> str:
+    return "" if shutil.which(name) else f"{name} is missing (apt-get install {name})"
+
+
 _CHECKS: dict[str, Callable[[], str]] = {
+    **{name: functools.partial(_shell, name) for name in ("bash", "fish", "zsh")},
     "chromium": _chromium,
     "curl": _curl,
     "jdk": _jdk,

@@ -7,7 +7,6 @@ import os
 import pty
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +15,7 @@ import pytest
 
 from edgewater.cli.completion import SHELLS, commands, script
 from edgewater.cli.main import COMMANDS
+from tests.kit.required import requires
 from tests.kit.wait import DEADLINE_S, until
 
 CASES = [
@@ -40,11 +40,9 @@ CASES = [
 
 
 def needs(shell: str) -> str:
-    """The shell's path; skips where it is not installed."""
-    found = shutil.which(shell)
-    if found is None:
-        pytest.skip(f"needs {shell}: it is not installed (apt-get install {shell})")
-    return found
+    """Return `shell` if it is installed; otherwise skip the test."""
+    requires(shell)
+    return shell
 
 
 @pytest.fixture(scope="module")
@@ -70,6 +68,8 @@ def offered(found: str) -> set[str]:
     return {line.split("\t")[0].rstrip("/ ") for line in found.splitlines() if line.strip()}
 
 
+@pytest.mark.story
+@pytest.mark.long
 @pytest.mark.parametrize(("line", "expected"), CASES)
 def test_bash(folder: Path, line: str, expected: set[str]) -> None:
     """bash calls the function with the words so far; what it leaves in COMPREPLY is offered."""
@@ -86,6 +86,8 @@ def test_bash(folder: Path, line: str, expected: set[str]) -> None:
     assert done.stderr == ""
 
 
+@pytest.mark.story
+@pytest.mark.long
 @pytest.mark.parametrize(("line", "expected"), CASES)
 def test_fish(folder: Path, line: str, expected: set[str]) -> None:
     """fish says itself what it offers."""
@@ -138,6 +140,7 @@ class Typed:
         os.close(self._master)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("line", "shown"),
     [
