@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import io
 import os
 import re
+import sqlite3
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -13,8 +15,10 @@ from typing import Any
 
 import pytest
 
+from deploy.certificates.ca_database import DATABASE
 from deploy.cli.up import add_up_command
 from deploy.stack.alarms import Alarm, AlarmWatch, alarms_of
+from deploy.stack.joining import Door
 from deploy.stack.service_supervisor import Service
 from deploy.stack.stack import Addresses, Configuration, Stack, client_host, is_loopback
 from deploy.stack.up import Up, UpOptions, loading_failure, worker_names
@@ -295,3 +299,18 @@ def test_troubles_are_told_while_it_runs(tmp_path: Path, monkeypatch: pytest.Mon
         up._state, up._status_at_s = state, 0.0
         up._checked()
     assert told == [False, True, False]
+
+
+def test_damaged_ca_database_is_reported_once_and_does_not_end_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("deploy.stack.joining.LOOK_S", 0.0)
+    out = io.StringIO()
+    up = Up(UpOptions(directory=tmp_path), out)
+    up._door = Door(tmp_path, "127.0.0.1", Configuration(), "")
+    with contextlib.closing(up._door._authority):
+        with contextlib.closing(sqlite3.connect(tmp_path / "ca" / DATABASE)) as database:
+            database.execute("DROP TABLE folders")
+        up._follow_address()
+        up._follow_address()
+    assert out.getvalue().count("warning: the broker's certificate cannot be updated") == 1
