@@ -14,7 +14,9 @@ import os
 from pathlib import Path
 from types import CodeType
 
-__all__ = ["VARIABLE", "compile_source", "copy_path", "locate"]
+from .limits import FUNCTION_VERSION_BYTES
+
+__all__ = ["VARIABLE", "compile_source", "copy_path", "locate", "version_of"]
 
 VARIABLE = "EDGEWATER_LAST_GOOD_DIR"
 
@@ -32,6 +34,11 @@ def locate(path: Path) -> Path:
             if os.path.exists(copy := copy_path(folder, path)):
                 return copy
     return path
+
+
+def version_of(source: bytes) -> bytes:
+    """Return the version that an agent reports for a function file with this content."""
+    return hashlib.sha256(source).digest()[:FUNCTION_VERSION_BYTES]
 
 
 def compile_source(source: bytes, path: Path) -> CodeType:

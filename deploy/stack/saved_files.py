@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from edgewater import last_good
+from edgewater.cli.cli_errors import printable
 from edgewater.errors import StopError
 
 from .service_supervisor import RAN_WELL_S, Supervisor, ends_with_us
@@ -60,9 +61,9 @@ class SavedFiles:
                         other.retry_after(watcher)
 
     @property
-    def warnings(self) -> list[str]:
-        """A line for each file whose saved content is not, or not completely, in effect."""
-        return [warning for watcher in self._watchers if (warning := watcher.warning)]
+    def warnings(self) -> dict[str, str]:
+        """A line for each file whose saved content is not, or not completely, in effect, by the file's path."""
+        return {str(watcher.file.path): watcher.warning for watcher in self._watchers if watcher.warning}
 
     def close(self) -> None:
         """Stop the checks in progress."""
@@ -96,7 +97,7 @@ class _Check:
         output = self._output.read_text("utf-8", "replace").strip()
         _, prefix, message = f"\n{output}".rpartition(f"\n{_MESSAGE}")
         reason = " ".join(message.split()) if prefix else output.rpartition("\n")[2]
-        return reason.removesuffix(_ADVICE)[:_REASON_CHARACTERS_MAX] or f"its check ended with status {status}"
+        return reason.removesuffix(_ADVICE) or f"its check ended with status {status}"
 
     def cancel(self) -> None:
         self._process.kill()
@@ -109,7 +110,7 @@ class _Watcher:
     def __init__(
         self, file: WatchedFile, supervisor: Supervisor, check_dir: Path, report: Callable[[str], None]
     ) -> None:
-        self._file = file
+        self.file = file
         self._supervisor = supervisor
         self._check_dir = check_dir
         self._report = report
@@ -127,8 +128,8 @@ class _Watcher:
     @property
     def warning(self) -> str:
         if self._error:
-            return f"{self._file.path} cannot be loaded: {self._error}; its last good version is in use"
-        return self._restart_warning and f"{self._file.path} was changed: {self._restart_warning}"
+            return f"{self.file.path} cannot be loaded: {self._error}; its last good version is in use"
+        return self._restart_warning and f"{self.file.path} was changed: {self._restart_warning}"
 
     @property
     def is_on_trial(self) -> bool:
@@ -136,7 +137,7 @@ class _Watcher:
 
     def retry_after(self, loaded: _Watcher) -> None:
         """Check a rejected version again: `loaded` may have had a function of the same name, or be imported by it."""
-        if self._error and self._file.services == loaded._file.services:
+        if self._error and self.file.services == loaded.file.services:
             self._is_unread = True
 
     def poll(self, now_s: float) -> None:
@@ -158,8 +159,8 @@ class _Watcher:
             self._check = None
 
     def _poll_file(self, now_s: float) -> None:
-        if (target := os.path.realpath(self._file.path)) != self._target:
-            self._file.store(self._running)  # A link now leads elsewhere, and copies are also found by that path.
+        if (target := os.path.realpath(self.file.path)) != self._target:
+            self.file.store(self._running)  # A link now leads elsewhere, and copies are also found by that path.
             self._target = target
         stamp = _stamp(self._paths)
         if stamp != self._stamp:
@@ -171,7 +172,7 @@ class _Watcher:
 
     def _read(self, now_s: float) -> None:
         try:
-            version = self._file.read()
+            version = self.file.read()
         except StopError as error:
             self._error = str(error)
             self._report(f"{error}; the version before goes on")
@@ -179,10 +180,10 @@ class _Watcher:
         if [*version] != self._paths:
             self._paths = [*version]  # The stamp changes with them, so the file is read again.
         elif version != self._running:
-            self._check = _Check(self._file, version, self._check_dir, now_s)
+            self._check = _Check(self.file, version, self._check_dir, now_s)
         elif self._error:
             self._error = ""
-            self._report(f"{self._file.path} was saved, and is again as it runs")
+            self._report(f"{self.file.path} was saved, and is again as it runs")
 
     def _poll_check(self, now_s: float) -> None:
         if self._check is None or (error := self._check.error(now_s)) is None:
@@ -196,21 +197,21 @@ class _Watcher:
         self._error = ""
         services = self._supervisor.services
         # A service that was failing already says nothing about this version.
-        self._trial_services = [name for name in self._file.services if name in services and not services[name].failure]
+        self._trial_services = [name for name in self.file.services if name in services and not services[name].failure]
         self._trial_ends_s = time.monotonic() + RAN_WELL_S
         outcome = f"; {self._restart_warning}" if self._restart_warning else ", and is loaded again"
-        self._report(f"{self._file.path} was saved{outcome}")
+        self._report(f"{self.file.path} was saved{outcome}")
 
     def _poll_trial(self, now_s: float) -> None:
         if not self.is_on_trial:
             return
         services = [self._supervisor.services[name] for name in self._trial_services]
         failures = [f"{service.name} {service.failure}" for service in services if service.failure]
-        if error := self._file.load_error() or "; ".join(failures):
+        if error := self.file.load_error() or "; ".join(failures):
             self._run(self._good)
             self._reject(error)
             return
-        is_loaded = self._file.is_loaded(self._running)
+        is_loaded = self.file.is_loaded(self._running)
         if is_loaded is None:
             is_loaded = now_s >= self._trial_ends_s and all(map(self._supervisor.has_run_well, self._trial_services))
         if is_loaded:
@@ -218,17 +219,22 @@ class _Watcher:
 
     def _run(self, version: Version) -> None:
         try:
-            self._file.store(version)
+            self.file.store(version)
         except OSError:
-            self._file.store(self._running)  # Some of the copies may have been replaced.
+            self.file.store(self._running)  # Some of the copies may have been replaced.
             raise
         self._running = version
-        self._restart_warning = self._file.restart_warning(version)
-        self._file.reload()
+        self._restart_warning = _shorten(self.file.restart_warning(version))
+        self.file.reload()
 
     def _reject(self, reason: str) -> None:
-        self._error = reason
-        self._report(f"{self._file.path} was saved, and cannot be loaded: {reason}; the version before goes on")
+        self._error = reason = _shorten(reason)
+        self._report(f"{self.file.path} was saved, and cannot be loaded: {reason}; the version before goes on")
+
+
+def _shorten(text: str) -> str:
+    """Remove passwords from `text` and cut it, since it goes into the status file."""
+    return printable(text)[:_REASON_CHARACTERS_MAX]
 
 
 def _stamp(paths: Iterable[Path]) -> list[object]:

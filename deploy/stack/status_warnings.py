@@ -15,6 +15,8 @@ __all__ = ["WarningWatch", "collect_warnings"]
 
 DELAY_S = 5.0
 """A name that resembles no other is printed after this time, since its first rows may be on their way."""
+_SAVED_FILE = "file"
+"""The kind of warning for a saved file that is not in effect. `saved_files.py` prints these itself."""
 
 
 def collect_warnings(now: Observed) -> list[dict[str, str]]:
@@ -39,7 +41,14 @@ def collect_warnings(now: Observed) -> list[dict[str, str]]:
                     "nearest": warning.nearest, "job": warning.job, "text": str(warning),
                 },
             )  # fmt: skip
-    return [*warnings.values()]
+    saved_files = [
+        {
+            "part": "up", "setting": "", "kind": _SAVED_FILE, "name": as_text(entry.get("path")), "nearest": "",
+            "job": "", "text": as_text(entry.get("warning")),
+        }
+        for entry in as_mappings(files.get("up", {}).get("saved_files"))
+    ]  # fmt: skip
+    return [*saved_files, *warnings.values()]
 
 
 @dataclass(slots=True)
@@ -57,7 +66,11 @@ class WarningWatch:
     def update(self, now: Observed, document: Mapping[str, Any], now_s: float) -> list[str]:
         """Return the lines to print. `document` is the status document of `now`."""
         lines = []
-        current = {(entry["setting"], entry["kind"], entry["name"]): entry for entry in document["warnings"]}
+        current = {
+            (entry["setting"], entry["kind"], entry["name"]): entry
+            for entry in document["warnings"]
+            if entry["kind"] != _SAVED_FILE
+        }
         is_settled = _has_every_service_checked(now, document)
         for key, entry in current.items():
             active = self._active.setdefault(key, _Active(now_s))

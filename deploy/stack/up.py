@@ -339,6 +339,7 @@ class Up:
             mqtt_url="" if addresses is None else addresses.mqtt_url,
             bootstrap_servers="" if addresses is None else addresses.bootstrap_servers,
             http_urls=self._http_urls(),
+            saved_files=[{"path": path, "warning": warning} for path, warning in self._saved.warnings.items()],
             services=[
                 {
                     "name": service.name,

@@ -14,9 +14,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from edge_agent.functions.loader import FILE_BYTES_MAX, version_of
 from edgewater.errors import EdgewaterError, StopError
-from edgewater.last_good import copy_path
+from edgewater.last_good import copy_path, version_of
+from edgewater.limits import MIB
 from edgewater.typed_text import decoded
 
 from .configuration import ALARM_TABLES
@@ -28,6 +28,8 @@ __all__ = ["FunctionFile", "JobFile", "SettingsFile", "Version", "WatchedFile", 
 Version = Mapping[Path, bytes | None]
 """The content of a watched file and of the files that it names. None stands for a named file that is unreadable."""
 
+FILE_BYTES_MAX = 4 * MIB
+"""No loader accepts a larger file."""
 _RELOADED_TABLES = {"alarms": (*ALARM_TABLES, "alarm", "mail", "to"), "gateway": ("calls",)}
 """The tables of a settings file that a running service reloads, by service."""
 

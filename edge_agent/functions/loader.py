@@ -10,7 +10,6 @@ compile (`check_syntax`). A WSGI application under the name `app` or `applicatio
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import importlib
 import os
 import sys
@@ -20,9 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from edgewater import limits
 from edgewater.errors import LimitError, RejectError, StopError
-from edgewater.last_good import compile_source, locate
+from edgewater.last_good import compile_source, locate, version_of
 from edgewater.protocol.names import check_function
 
 from .api import Declaration, declaration_of
@@ -36,7 +34,6 @@ __all__ = [
     "load_builtin",
     "load_file",
     "load_module",
-    "version_of",
 ]
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
@@ -79,11 +76,6 @@ class Program:
     def declarations(self) -> dict[str, Declaration]:
         """What its decorators said, by function."""
         return {name: declared.declaration for name, declared in self.functions.items()}
-
-
-def version_of(source: bytes) -> bytes:
-    """Return the version that identifies a function file with this content."""
-    return hashlib.sha256(source).digest()[: limits.FUNCTION_VERSION_BYTES]
 
 
 def _is_wsgi(value: object) -> bool:

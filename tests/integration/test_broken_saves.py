@@ -95,12 +95,20 @@ def test_services_killed_after_broken_saves_come_back_with_the_last_good_version
         SETTINGS.format(name="too hot", folder=tmp_path) + "[log]\ndir = '/dev/null'\n"
     )
     wait_for_line(up, "restart `edgewater up` to apply the changes to [log] dir")
+    until(lambda: "too hot" in (up.directory / "run" / "alarms.json").read_text(), what="the reloaded rule")
     (tmp_path / "plant.toml").write_text("[[alarms\n")
     (tmp_path / "boiler.py").unlink()
     (tmp_path / "copy_job.py").write_text("raise ValueError('half done')\n")
     for words in ("plant.toml:1: this is not TOML", "boiler.py does not exist", "copy_job.py:1: ValueError: half done"):
         wait_for_line(up, words)
 
+    def files_with_warnings() -> set[str]:
+        code, document = up.status()
+        return {
+            Path(warning["name"]).name for warning in document["warnings"] if warning["kind"] == "file" and not code
+        }
+
+    until(lambda: files_with_warnings() == {"plant.toml", "boiler.py", "copy_job.py"}, what="three warnings")
     services = ("mqtt", "log", "bridge", "worker", "gateway", "worker-copy_job", "mapping", "alarms", "agent-pi")
     kill(up, *services)
     for name in services:

@@ -23,9 +23,10 @@ from deploy.stack.settings_check import check_file
 from deploy.stack.stack import Stack
 from deploy.stack.watched_files import FunctionFile, JobFile, SettingsFile, WatchedFile
 from edge_agent.functions.http_ports import may_have_app
-from edge_agent.functions.loader import check_syntax, load_file, version_of
+from edge_agent.functions.loader import check_syntax, load_file
 from edgewater import last_good
 from edgewater.errors import SettingsError, StopError
+from edgewater.last_good import version_of
 from edgewater.toml_file import TomlFile
 from stream_jobs.jobs.job_file import load_job
 from stream_jobs.sources.declared import load_mappings
@@ -124,7 +125,7 @@ def test_function_file_that_fails_to_load_is_reported_and_does_not_hold_up_anoth
     world.wait("saved_other.py was saved, and is loaded again")
     assert world.supervisor.restarted == ["agent"]
     assert (world.measure(one), world.measure(other)) == (1, 2)
-    assert ["saved_one.py cannot be loaded" in warning for warning in world.files.warnings] == [True]
+    assert world.files.warnings[str(one)].startswith(f"{one} cannot be loaded")
 
 
 def test_deleted_files_are_still_loaded_and_restoring_one_restarts_nothing(world: World) -> None:
@@ -225,7 +226,7 @@ def test_save_on_a_full_disk_keeps_the_last_good_version_and_is_loaded_later(wor
         world.wait("No space left on device")
         assert world.measure(path) == 1
     world.wait("loaded again")
-    assert (world.measure(path), world.files.warnings) == (2, [])
+    assert (world.measure(path), world.files.warnings) == (2, {})
 
 
 def test_saved_settings_reload_rules_and_name_what_needs_a_restart(world: World) -> None:
@@ -235,7 +236,7 @@ def test_saved_settings_reload_rules_and_name_what_needs_a_restart(world: World)
     path.write_text(changed + '[bridge]\nmqtt = "mqtt://me:sesame@127.0.0.1"\n')
     advice = "restart `edgewater up` to apply the changes to [bridge] mqtt, [[mappings]]"
     world.wait(f"{path} was saved; {advice}")
-    assert world.files.warnings == [f"{path} was changed: {advice}"]
+    assert world.files.warnings == {str(path): f"{path} was changed: {advice}"}
     world.become("alarms")
     assert [*Rules(path).alarms] == ["hotter"]
     world.become("gateway")
@@ -244,7 +245,7 @@ def test_saved_settings_reload_rules_and_name_what_needs_a_restart(world: World)
     assert TomlFile.read(path).text == first
     path.write_text(f"# only a comment is new\n{first}")
     world.wait("loaded again")
-    assert world.files.warnings == []
+    assert world.files.warnings == {}
 
 
 @pytest.mark.parametrize(
