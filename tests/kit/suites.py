@@ -92,10 +92,9 @@ def main(words: list[str]) -> int:
         return 2
     seed = os.environ.get(SEED_VARIABLE) or str(secrets.randbelow(2**32))
     environment = {"EDGEWATER_PATIENCE": "3", **os.environ, SEED_VARIABLE: seed}
+    suites = suites or [*SUITES, EVERY_CRASH_POINT]
     with tempfile.TemporaryDirectory(prefix="edgewater-kills-") as kills_folder:
-        results = {
-            suite: run_suite(suite, environment, kills_folder) for suite in suites or (*SUITES, EVERY_CRASH_POINT)
-        }
+        results = {suite: run_suite(suite, environment, kills_folder) for suite in suites}
     print(f"\n{'suite':<35} {'minutes':>7}")
     for suite, (passed, minutes) in results.items():
         print(f"{suite.name:<35} {minutes:7.2f}{'' if passed else '   FAILED'}")
