@@ -13,8 +13,8 @@ from .status_values import Observed, as_mappings, as_text, as_texts
 
 __all__ = ["WarningWatch", "collect_warnings"]
 
-DELAY_S = 5.0
-"""A name that resembles no other is printed after this time, since its first rows may be on their way."""
+DELAY_S = 4.0
+"""A warning is printed when it outlasts the next check, since the first rows with the name may be on their way."""
 _SAVED_FILE = "file"
 """The kind of warning for a saved file that is not in effect. `saved_files.py` prints these itself."""
 
@@ -71,16 +71,15 @@ class WarningWatch:
             for entry in document["warnings"]
             if entry["kind"] != _SAVED_FILE
         }
-        is_settled = _has_every_service_checked(now, document)
         for key, entry in current.items():
             active = self._active.setdefault(key, _Active(now_s))
-            if not active.is_printed and ((entry["nearest"] and is_settled) or now_s >= active.since_s + DELAY_S):
+            if not active.is_printed and now_s >= active.since_s + DELAY_S:
                 active.is_printed = True
                 lines.append(f"warning: {entry['text']}")
         for key in [key for key in self._active if key not in current]:
             if not self._active[key].is_printed:
                 del self._active[key]
-            elif is_settled:
+            elif _has_every_service_checked(now, document):
                 del self._active[key]
                 lines.append(f"warning cleared: {key[0]}, {key[1]} {quoted(key[2])}")
         return lines

@@ -89,8 +89,8 @@ def test_up_prints_a_warning_once_across_a_restart_and_once_when_it_clears() -> 
     assert lines_for(watch, observed(worker=warns())) == []
 
 
-def test_up_gives_a_name_that_resembles_no_other_time_to_appear() -> None:
-    watch, warning = WarningWatch(), observed(worker=warns(replace(RETENTION, nearest="")))
+def test_up_gives_a_name_time_to_appear() -> None:
+    watch, warning = WarningWatch(), observed(worker=warns(RETENTION))
     assert lines_for(watch, warning, 0) == lines_for(watch, observed(worker=warns()), 1) == []
     assert lines_for(watch, warning, DELAY_S) == []
     assert len(lines_for(watch, warning, 2 * DELAY_S)) == 1
