@@ -63,7 +63,7 @@ def back_up(directory: Path, lake: str, folder: Path, warn: Callable[[str], None
     Raises:
         StopError: a file of the stack is damaged, or the backup cannot be written. No backup is left behind.
     """
-    for managed in (directory / "log", Path(lake)):
+    for managed in (directory / "log", directory / "run", Path(lake)):
         if folder.resolve().is_relative_to(managed.resolve()):
             raise StopError(f"backups cannot be stored inside {managed}; choose another folder, best on another disk")
     stack = StackIdentity.load(directory, lake)

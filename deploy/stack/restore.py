@@ -61,6 +61,8 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
 
 def _check_directory(backup: Path, directory: Path) -> None:
     """Raise StopError unless `directory` is missing, or empty but for backups and an interrupted restore."""
+    if backup.resolve().is_relative_to(directory.resolve() / "run"):
+        raise StopError(f"{backup} is in {directory / 'run'}, which a restore replaces; move it away first")
     if directory.resolve().is_relative_to(backup.resolve()):
         raise StopError(f"{directory} is inside the backup; name another directory with --dir")
     if not directory.is_dir():
@@ -68,9 +70,9 @@ def _check_directory(backup: Path, directory: Path) -> None:
             problem = "is not a directory" if directory.exists() else "is a link to a directory that does not exist"
             raise StopError(f"{directory} {problem}; name another directory with --dir")
         return
-    ignored = {RESTORING, _LOCK, "lost+found", *_moved_names(directory)}
+    ignored = {RESTORING, _LOCK, "lost+found", *_leftover_names(directory)}
     for path in sorted(directory.iterdir()):
-        if path.name not in ignored and not _holds_only_backups(path):
+        if path.name not in ignored and (path.name == "run" or not _holds_only_backups(path)):
             raise StopError(
                 f"{directory} is not empty (it has {path.name}); move its content away first, or name another "
                 "directory with --dir"
@@ -115,13 +117,17 @@ def _restoring(backup: Path, directory: Path, mode: int) -> Iterator[Path]:
                 directory.rmdir()
 
 
-def _moved_names(directory: Path) -> list[str]:
+def _leftover_names(directory: Path) -> list[str]:
+    """Return the names in `directory` that belong to an unfinished restore."""
+    if not (directory / RESTORING).is_dir():
+        return []
     moves = directory / RESTORING / _MOVES
-    return os.listdir(moves) if moves.is_dir() else []
+    # An `up` that is started meanwhile, for instance by systemd, creates run/ before it is refused.
+    return ["run", *(os.listdir(moves) if moves.is_dir() else [])]
 
 
 def _undo_restore(directory: Path) -> None:
-    for path in [*(directory / name for name in _moved_names(directory)), *(directory / RESTORING).iterdir()]:
+    for path in [*(directory / name for name in _leftover_names(directory)), *(directory / RESTORING).iterdir()]:
         if path.is_dir():
             shutil.rmtree(path)
         else:
@@ -150,6 +156,7 @@ def _changed_error(path: Path) -> StopError:
 
 
 def _move_up(staging: Path, directory: Path) -> None:
+    shutil.rmtree(directory / "run", ignore_errors=True)  # see `_leftover_names`
     # Commands that only read find the stack by these two, so they come last.
     names = sorted(os.listdir(staging), key=lambda name: (name == "lake", name == "run"))
     if taken := [name for name in names if os.path.lexists(directory / name)]:

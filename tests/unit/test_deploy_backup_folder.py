@@ -20,6 +20,7 @@ import lake
 from deploy.stack.backup_folder import StackIdentity, working_folder
 from deploy.stack.directory import DirectoryLock
 from edgewater.errors import StopError
+from edgewater.status import StatusFile
 from tests.kit.backups import (
     COPIES,
     DATA,
@@ -133,8 +134,8 @@ def test_backups_inside_the_stack_do_not_contain_each_other(run: Command, folder
         assert set(contents(back_up(run, folder=target))) == expected
 
 
-@pytest.mark.parametrize("folder", ["lake/tables/backups", "log"])
-def test_backup_refuses_a_folder_inside_the_lake_or_the_log(run: Command, folder: str) -> None:
+@pytest.mark.parametrize("folder", ["lake/tables/backups", "log", "run"])
+def test_backup_refuses_a_folder_that_the_stack_manages(run: Command, folder: str) -> None:
     with pytest.raises(StopError, match="backups cannot be stored inside"):
         back_up(run, folder=DATA / folder)
 
@@ -235,6 +236,7 @@ def test_killed_restore_cannot_be_started_and_can_be_repeated(run: Command, monk
     for _ in states_during(lambda: run("restore", backup, "--dir", target), target, monkeypatch):
         if (target / "restore.partial").exists():
             unfinished += 1
+            StatusFile(target / "run", "up").write()  # as `up` does before it takes the lock
             with pytest.raises(StopError, match="has not finished"):
                 DirectoryLock(target)
             with pytest.raises(StopError, match="has not finished"):
@@ -243,6 +245,18 @@ def test_killed_restore_cannot_be_started_and_can_be_repeated(run: Command, monk
         assert total(target) == SUM
         assert (target / "ca/key.pem").read_text() == "secret"
     assert unfinished >= 4
+
+
+def test_restore_succeeds_although_up_is_started_meanwhile(run: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    backup, copy = back_up(run), shutil.copyfileobj
+
+    def start_up_then_copy(*arguments: Any) -> None:
+        StatusFile("new/run", "up").write()
+        copy(*arguments)
+
+    monkeypatch.setattr(shutil, "copyfileobj", start_up_then_copy)
+    run("restore", backup, "--dir", "new")
+    assert total("new") == SUM
 
 
 def test_killed_upload_is_replaced_completely_by_the_next_restore(
