@@ -1,6 +1,6 @@
 """A released Edgewater beside today's: its wheel, unpacked, and processes that run its code.
 
-old = released_program("7cdfd8e", tmp_path)     # skips with the reason where there is no such wheel
+old = released_program("7cdfd8e")               # skips with the reason where the git history lacks it
 run_by(bridge, old)                             # a `Product` that is not running; its next start is of that release
 run_by(bridge, None)                            # and of today's code
 """
@@ -16,21 +16,19 @@ from pathlib import Path
 from edge_agent.install.program import running_program, write_wheel
 
 from .processes import ROOT, Product, python_module
-from .released_wheels import released_wheel
+from .released_wheels import unpacked_release
 from .required import requires
 
-__all__ = ["released_environment", "released_program", "run_by", "wheel_of"]
+__all__ = ["released_environment", "released_program", "run_by", "runs_release", "wheel_of"]
 
 _RELEASED_OPTIONS = {("bridge", "--mqtt"): "--mqtt-url"}
 """Options that have another name today, by part."""
 
 
-def released_program(commit: str, directory: Path) -> Path:
-    """The packages of that release, in a folder of `directory`."""
+def released_program(commit: str) -> Path:
+    """Return the folder with the packages of that release. Tests share it, and must not change it."""
     requires("released-wheels")
-    target = directory / f"released-{commit}"
-    with zipfile.ZipFile(released_wheel(commit)) as wheel:
-        wheel.extractall(target)
+    target = unpacked_release(commit)
     # Else a mixture would be two of today's.
     command = [sys.executable, "-P", "-c", "import stream_jobs; print(stream_jobs.__file__)"]
     found = subprocess.run(command, env=os.environ | released_environment(target), capture_output=True, check=True)
@@ -52,13 +50,22 @@ def run_by(product: Product, program: Path | None) -> Product:
     product.command = python_module("edge_agent.cli", *arguments)
     product.environment.pop("PYTHONPATH", None)
     product.environment |= {} if program is None else released_environment(program)
+    # A forked process keeps today's modules, whatever its PYTHONPATH says.
+    product.forked = program is None
     return product
+
+
+def runs_release(product: Product, program: Path) -> bool:
+    """Return True if the running process of `product` is an interpreter that was started on the code in `program`."""
+    variables = Path(f"/proc/{product.pid}/environ").read_bytes().split(b"\0")
+    return os.fsencode(f"PYTHONPATH={released_environment(program)['PYTHONPATH']}") in variables
 
 
 def wheel_of(version: str, folder: Path, change: tuple[str, str] | None = None) -> Path:
     """This program as another version, with a change in its agent."""
     program = running_program()
     made = write_wheel(program, "edgewater", folder)
+    made = made.rename(made.with_suffix(".zip"))  # The new wheel has the same name if `version` is today's.
     wheel = folder / f"edgewater-{version}-py3-none-any.whl"
     with zipfile.ZipFile(made) as old, zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED) as new:
         for name in old.namelist():

@@ -15,7 +15,7 @@ from deploy.kafka.jars import cache_dir
 
 from .processes import ROOT
 
-__all__ = ["RELEASES", "RELEASES_FOLDER", "export_source", "missing_history", "released_wheel"]
+__all__ = ["RELEASES", "RELEASES_FOLDER", "export_source", "missing_history", "released_wheel", "unpacked_release"]
 
 RELEASES_FOLDER = ROOT / "tests" / "released"
 RELEASES = tuple(sorted(path.parent.name for path in RELEASES_FOLDER.glob("*/commands.txt")))
@@ -68,3 +68,19 @@ def released_wheel(commit: str) -> Path:
             built.replace(folder / built.name)
     (wheel,) = folder.glob("*.whl")
     return wheel
+
+
+@functools.cache
+def unpacked_release(commit: str) -> Path:
+    """Return a cached folder with the release's packages, for PYTHONPATH. Python keeps their bytecode there."""
+    wheel = released_wheel(commit)
+    target = wheel.parent / "packages"
+    if not target.is_dir():
+        with tempfile.TemporaryDirectory(dir=wheel.parent) as work, zipfile.ZipFile(wheel) as archive:
+            archive.extractall(Path(work, "packages"))
+            try:
+                Path(work, "packages").rename(target)
+            except OSError:
+                if not target.is_dir():  # Otherwise another process was faster.
+                    raise
+    return target

@@ -18,22 +18,22 @@ import pytest
 
 from tests.faults.chain import Chain
 from tests.kit.processes import Product
-from tests.kit.released import released_program, run_by
+from tests.kit.released import released_program, run_by, runs_release
+from tests.kit.released_wheels import RELEASES
 from tests.kit.services import Services, embedded_services
 from tests.kit.wait import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
-RELEASES = ("7cdfd8e",)
 DEVICES = ["dev-0", "dev-1"]
 ROWS_BETWEEN = 200
 """Accepted between two kills, so that each finds work under way."""
 
 
 @pytest.fixture(params=RELEASES)
-def old(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+def old(request: pytest.FixtureRequest) -> Path:
     """The code of each release in turn."""
-    return released_program(request.param, tmp_path)
+    return released_program(request.param)
 
 
 def _parts(chain: Chain) -> dict[str, Product]:
@@ -50,7 +50,9 @@ def _mixed(directory: Path, old: Path, released: Sequence[str], others: Sequence
         try:
             chain.start()
             for other in chain.others.values():
-                other.start().ready(60)
+                other.start().ready()
+            for name, part in _parts(chain).items():
+                assert runs_release(part, old) == name.startswith(tuple(released)), name
             yield chain
             _lands(chain, services)
         finally:
@@ -60,7 +62,7 @@ def _mixed(directory: Path, old: Path, released: Sequence[str], others: Sequence
 def _kill(chain: Chain, name: str, generator: random.Random) -> None:
     """Let the devices accept more rows, and a random part of them under way; then kill -9, and start it again."""
     accepted = chain.accepted_rows() + generator.randrange(ROWS_BETWEEN)
-    until(lambda: (chain.revive(), chain.accepted_rows() > accepted)[1], 60, f"more than {accepted} rows accepted")
+    until(lambda: (chain.revive(), chain.accepted_rows() > accepted)[1], what=f"more than {accepted} rows accepted")
     part = _parts(chain)[name]
     part.kill()
     part.start()
@@ -79,7 +81,7 @@ def test_neighbours_of_two_versions(old: Path, released: tuple[str, ...], tmp_pa
     """Old agents with a new bridge and an old worker; new agents with an old bridge and a new worker."""
     generator = random.Random(7)
     with _mixed(tmp_path, old, released) as chain:
-        until(lambda: chain.accepted_rows() > 0, 60, "the first rows")
+        until(lambda: chain.accepted_rows() > 0, what="the first rows")
         kills = [*_parts(chain)] * 2
         generator.shuffle(kills)
         for name in kills:
@@ -90,7 +92,7 @@ def test_everything_is_upgraded_while_it_works(old: Path, tmp_path: Path) -> Non
     """A fleet of the release is killed part by part, and each comes back as today's."""
     generator = random.Random(8)
     with _mixed(tmp_path, old, ("",), others=("bridge-2", "worker-2")) as chain:
-        until(lambda: chain.accepted_rows() > 0, 60, "the first rows")
+        until(lambda: chain.accepted_rows() > 0, what="the first rows")
         names = [*_parts(chain)]
         generator.shuffle(names)
         for name in names:

@@ -6,19 +6,21 @@ import json
 import os
 import subprocess
 import sys
+import tomllib
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from packaging.version import Version
 
 from edge_agent.install.layout import Layout, user_layout
 from edgewater.protocol.row_values import rows_of_body
 from edgewater.protocol.wire import batch_body, decode_header
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.played_systemd import PlayedSystemd
-from tests.kit.processes import python_module
+from tests.kit.processes import ROOT, python_module
 from tests.kit.released import released_environment, released_program, wheel_of
-from tests.kit.released_wheels import released_wheel
+from tests.kit.released_wheels import RELEASES, released_wheel
 from tests.kit.services import EmbeddedMqtt
 from tests.kit.wait import until
 
@@ -37,11 +39,12 @@ def boiler():
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("commit", ["7cdfd8e"])
+@pytest.mark.parametrize("commit", RELEASES)
 def test_an_installed_device_is_upgraded_and_goes_back(commit: str, tmp_path: Path) -> None:
     """The release's launcher starts today's agent and finds by its status that it works; today's `upgrade` then takes
     the release again. What waited in the spool each time is delivered by the next version, and no row is missing."""
-    released = released_program(commit, tmp_path)
+    released = released_program(commit)
+    today = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
     (tmp_path / "boiler.py").write_text(FUNCTION)
     home = tmp_path / "home"
     (home / "run").mkdir(parents=True)
@@ -57,6 +60,7 @@ def test_an_installed_device_is_upgraded_and_goes_back(commit: str, tmp_path: Pa
         install = python_module("edge_agent.cli", "agent", "install", tmp_path / "boiler.py", *options)
         run(*install, **released_environment(released))
         first = os.readlink(layout.current)
+        assert Version(first) < Version(today), "raise the version: `agent upgrade` does nothing between equal ones"
         launcher = layout.launcher.read_bytes()
         assert launcher == (released / "edge_agent" / "install" / "launch.py").read_bytes()
         # Its patience to drain, where nobody answers.
@@ -65,19 +69,19 @@ def test_an_installed_device_is_upgraded_and_goes_back(commit: str, tmp_path: Pa
         with PlayedSystemd(layout.unit, tmp_path) as service:
             service.start()
             service.told("READY=1")
-            until(lambda: bridge.rows > 5, 60, f"rows of the release: {service}")
-            for version, wheel in (("9.1", wheel_of("9.1", tmp_path)), (first, released_wheel(commit))):
+            until(lambda: bridge.rows > 5, what=f"rows of the release: {service}")
+            for version, wheel in ((today, wheel_of(today, tmp_path)), (first, released_wheel(commit))):
                 # Nobody tells the agent that its rows are durable, so that some wait for the next version.
                 bridge.answering = False
                 rows = bridge.rows
-                until(lambda rows=rows: bridge.rows > rows + 5, 60, f"rows without an answer: {service}")
+                until(lambda rows=rows: bridge.rows > rows + 5, what=f"rows without an answer: {service}")
                 run(layout.command, "agent", "upgrade", "--user", "--to", wheel, "--trial-s", "60", "--python", PYTHON)
                 service.stop()
                 bridge.answering = True
                 service.start()
                 service.told("READY=1")
                 assert os.readlink(layout.current) == version
-                until(lambda: _passed(layout), 90, f"{version} to pass: {service}")
+                until(lambda: _passed(layout), what=f"{version} to pass: {service}")
                 service.stop()
                 service.start()
                 service.told("READY=1")
