@@ -1,21 +1,54 @@
-"""What a release documents works with every later version: each import, and each command line.
+"""What a release documents works with every later version: imports, commands, flags, settings and routes.
 
-`documented.py` has collected both, into a folder a release.
+`write_documented_names.py` has collected them into the folder of each release.
 """
 
 from __future__ import annotations
 
+import ast
 import functools
 import importlib
+import inspect
+import re
 import shlex
+import tomllib
 from pathlib import Path
+from typing import Any
 
+import httpx2
 import pytest
 
-from edgewater.cli.main import COMMANDS
+from deploy.gateway.rules import read_rules
+from edgewater.cli.main import COMMANDS, main
 from edgewater.cli.running import command_parser, top_parser
+from edgewater.sections import declaration
+from edgewater.settings import load
+from tests.kit import forked
+from tests.kit.processes import Product, edgewater
+from tests.kit.running_stack import Running
+from tests.kit.wait import DEADLINE_S, until
+from tests.released.samples import releases_with, unpacked
 
+CALCULATOR = """
+from flask import Flask
+
+app = Flask(__name__)
+
+@app.get("/")
+@app.get("/add")
+def answer():
+    return "calculated"
+"""
+BOILER = """
+from edgewater import every
+
+@every(600)
+def boiler():
+    return {"temperature": 71.5}
+"""
 HERE = Path(__file__).parent
+_INCOMPLETE = r"needs a value|needs at least one value|(is|are) missing|is required"
+"""The errors for a command line whose words are all known, but too few."""
 
 
 def _lines(name: str) -> list[str]:
@@ -46,6 +79,121 @@ def test_every_command_is_understood(capsys: pytest.CaptureFixture[str]) -> None
                 top_parser().parse_args(words)
         except SystemExit as end:
             said = capsys.readouterr().err
-            if end.code and not (len(words) <= 2 and "is missing" in said):
+            is_only_named = len(words) <= 2 and re.search(_INCOMPLETE, said)
+            if end.code and not is_only_named:
                 refused.append(f"edgewater {line}: {said}")
     assert not refused, "\n".join(refused)
+
+
+def _incompatibility(documented: str, function: Any) -> str:
+    """Return why a call that fitted the arguments `documented` would not fit `function`, or an empty string."""
+    (definition,) = ast.parse(f"def documented{documented}: pass").body
+    old, signature = definition.args, inspect.signature(function)
+    positional = [argument.arg for argument in (*old.posonlyargs, *old.args)]
+    if [*signature.parameters][: len(positional)] != positional:
+        return f"it takes {signature}"
+    required = positional[: len(positional) - len(old.defaults)]
+    keywords = {argument.arg: default for argument, default in zip(old.kwonlyargs, old.kw_defaults, strict=True)}
+    all_keywords = dict.fromkeys(keywords)
+    try:
+        signature.bind(*required, **{name: None for name, default in keywords.items() if default is None})
+        signature.bind(*positional, *(["one", "another"] if old.vararg else []), **all_keywords)
+        if not old.vararg:
+            signature.bind(*old.posonlyargs, **{argument.arg: None for argument in old.args}, **all_keywords)
+    except TypeError as error:
+        return str(error)
+    return ""
+
+
+def test_every_function_and_method_takes_its_documented_arguments() -> None:
+    lines = _lines("signatures")
+    assert len(lines) > 40
+    problems = []
+    for line in lines:
+        module, name, arguments = re.fullmatch(r"(\S+) ([\w.]+)(.*)", line).groups()
+        value = functools.reduce(getattr, name.split("."), importlib.import_module(module))
+        if arguments and (problem := _incompatibility(arguments, value)):
+            problems.append(f"{line}: {problem}")
+    assert not problems, "\n".join(problems)
+
+
+def test_every_command_has_its_documented_flags(capsys: pytest.CaptureFixture[str]) -> None:
+    """The parser is asked, so a flag may live on as a hidden alias. A known flag lacks at most its value."""
+    lines = _lines("flags")
+    assert len(lines) > 500
+    parser = functools.cache(command_parser)
+    problems = []
+    for line in lines:
+        command, *words = line.split()
+        try:
+            parser(command).parse_args(words)
+        except SystemExit:
+            message = capsys.readouterr().err
+            if not re.search(_INCOMPLETE, message):
+                problems.append(f"edgewater {line}: {message}")
+    assert not problems, "\n".join(problems)
+
+
+@pytest.mark.parametrize("release", releases_with("settings.toml"), ids=lambda release: release.name)
+def test_every_setting_is_read_from_a_file_and_from_the_environment(release: Path) -> None:
+    file = release / "settings.toml"
+    sections = tomllib.loads(file.read_text("utf-8"))
+    assert sum(map(len, sections.values())) > 150
+    for section, values in sections.items():
+        variables = {f"EDGEWATER_{section}__{name}".upper(): str(value) for name, value in values.items()}
+        from_file = load(declaration(section), section, file=file, environment={})
+        assert load(declaration(section), section, environment=variables) == from_file
+
+
+@pytest.mark.parametrize("release", releases_with("tables.toml"), ids=lambda release: release.name)
+def test_every_key_of_alarms_calls_and_mappings_is_understood(
+    release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "edgewater.toml"
+    file.write_bytes((release / "tables.toml").read_bytes())
+    (tmp_path / "receiver.py").write_text("def store(messages):\n    pass\n")
+    monkeypatch.setenv("SAMPLE_SECRET", "c2VjcmV0")
+    monkeypatch.setenv("SAMPLE_CHAT", "json://chat.example")
+    tables = tomllib.loads(file.read_text("utf-8"))
+    assert main(["alarms", "check", "--config", str(file)]) == 0
+    assert f"{len(tables['alarms'])} alarms" in capsys.readouterr().out
+    message = ["--topic", "plant/7/state", "--payload", '{"at": 1767319445, "temp": 20}']
+    assert main(["mapping", "check", "--config", str(file), *message]) == 0
+    assert re.search(r"boiler-7 .* temperature +20", capsys.readouterr().out)
+    assert len(read_rules(file)) == len(tables["calls"])
+
+
+def _routes(service: str) -> list[str]:
+    paths = [line.removeprefix(f"{service} ") for line in _lines("routes") if line.startswith(f"{service} ")]
+    assert paths
+    return paths
+
+
+def test_console_answers_every_documented_route(tmp_path: Path) -> None:
+    data = unpacked(releases_with("plant.tar.xz")[0], "plant", tmp_path) / "data"
+    (data / "console-users").unlink()
+    parameters = {
+        "device": "boiler-1", "name": "temperature", "from": 1736985600_000, "to": 1737072000_000,
+        "interval": 3600_000, "sql": "SELECT 1",
+    }  # fmt: skip
+    with Product(tmp_path, "console", edgewater("console", "--dir", data, "--port", "0")) as console:
+        url = until(lambda: re.search(r"http://127\.0\.0\.1:\d+", console.tail()), what="the console's address")[0]
+        with httpx2.Client(base_url=url, params=parameters, timeout=DEADLINE_S, trust_env=False) as client:
+            for path in _routes("console"):
+                answer = client.get(path)
+                assert answer.status_code == 200, f"{path}: {answer.text}"
+
+
+@pytest.mark.long
+def test_gateway_calls_a_function_by_every_documented_route(tmp_path: Path) -> None:
+    files = {tmp_path / "calculator.py": CALCULATOR, tmp_path / "boiler.py": BOILER}
+    for file, text in files.items():
+        file.write_text(text)
+    up = Running(tmp_path / "data", *map(str, files), "--device", "boiler-7", "--mqtt-port", "0", "--http-port", "0")
+    with up.start().product:
+        forked.run(edgewater("devices", "set", "boiler-7", "site=north", "--new", "--dir", up.directory), check=True)
+        url = re.search(r"(http://127\.0\.0\.1:\d+)/f/NAME/", up.said)[1]
+        with httpx2.Client(base_url=url, timeout=DEADLINE_S, trust_env=False) as client:
+            for path in _routes("gateway"):
+                expected = "calculated" if "calculator" in path else "71.5"
+                until(lambda path=path, expected=expected: expected in client.get(path).text, what=path)

@@ -1,12 +1,11 @@
 """What released versions have stored opens with today's code, has every row, and goes on.
 
-Each folder beside this file is a release; `make_samples.py` says what is in it.
+Each folder beside this file is a release; `write_basic_samples.py` says what is in it.
 """
 
 from __future__ import annotations
 
 import json
-import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -27,9 +26,10 @@ from tests.kit import forked
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import EmbeddedLog
 from tests.kit.spooled import accepted, batch, open_spool
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
+from tests.released.samples import releases_with, unpacked
 
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/expected.json"))
+RELEASES = releases_with("expected.json")
 DAY_S = 24 * 3600
 
 
@@ -38,14 +38,6 @@ def release(request: pytest.FixtureRequest) -> Path:
     """Each release in turn."""
     found: Path = request.param
     return found
-
-
-def unpacked(release: Path, kind: str, target: Path) -> Path:
-    """The folder `kind` of a release, in `target`."""
-    with tarfile.open(release / f"{kind}.tar.xz") as archive:
-        safely = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # not in Debian 12's Python
-        archive.extractall(target, **safely)  # noqa: S202 - an archive of our own
-    return target / kind
 
 
 def expected(release: Path) -> dict[str, Any]:
@@ -102,7 +94,7 @@ def test_a_log_has_every_record_and_offset(release: Path, tmp_path: Path) -> Non
     place, wanted = TopicPartition("edgewater.batches", 1), expected(release)
     with EmbeddedLog(unpacked(release, "log", tmp_path), tmp_path / "run") as log:
         producer = KafkaProducer(bootstrap_servers=log.bootstrap_servers, acks="all")
-        producer.send(place.topic, b"one more", partition=place.partition).get(20)
+        producer.send(place.topic, b"one more", partition=place.partition).get(DEADLINE_S)
         producer.close()
         consumer = KafkaConsumer(
             bootstrap_servers=log.bootstrap_servers, group_id="people", enable_auto_commit=False,
@@ -115,7 +107,7 @@ def test_a_log_has_every_record_and_offset(release: Path, tmp_path: Path) -> Non
             found.extend(record for records in consumer.poll(200).values() for record in records)
             return bool(found) and found[-1].value == b"one more"
 
-        until(read, 20, "the record that came last")
+        until(read, what="the record that came last")
         consumer.close()
     assert [record.offset for record in found] == list(range(wanted["committed"], found[-1].offset + 1))
     assert found[-1].offset >= wanted["end"]
@@ -142,10 +134,10 @@ def test_a_stack_goes_on(release: Path, tmp_path: Path) -> None:
         return done.stdout
 
     def lands(sql: str, row: list[Any]) -> None:
-        until(lambda: answer(here, sql) == row, 60, f"{row} of {sql}, not {answer(here, sql)}")
+        until(lambda: answer(here, sql) == row, what=f"{row} of {sql}, not {answer(here, sql)}")
 
-    with lake.open(data) as here, Product(data / "run", "up", command, end_timeout_s=60) as up:
-        until(lambda: (up.status() or {}).get("state") == "running", 60, "the stack to run")
+    with lake.open(data) as here, Product(data / "run", "up", command) as up:
+        until(lambda: (up.status() or {}).get("state") == "running", what="the stack to run")
         mqtt = f"mqtt://127.0.0.1:{json.loads((data / 'ports.json').read_bytes())['mqtt']}"
         rows, total, open_ones = wanted["queries"][DOORS]
         lands(DOORS, [2 * rows, 2 * total, 2 * open_ones])

@@ -1,33 +1,18 @@
-"""Write small samples of everything that the Edgewater on PYTHONPATH stores, for the versions that come after it.
+"""Write the samples that every release has into the current folder. `add_release.py` runs this with the release's code.
 
-    unzip -q edgewater-0.1.0-py3-none-any.whl -d /tmp/released
-    PYTHONPATH=/tmp/released .venv/bin/python tests/released/make_samples.py 7cdfd8e
-
-Only commands and names that the documentation has are used, so each release gets its samples in the same way. The
-samples go into a folder of the given name beside this file, an archive a kind:
-
-    lake          what the rows below became, with changed, widened, deleted, merged and dead rows, and a checkpoint
-    log           the embedded log: batches, moved shards, checkpoints of the bridge, a consumer's offsets
-    jobs          a job file as the manual has it
-    spool         rows of a device that wait for a broker
-    replay        files that were sent as far as they went, and one that waits
-    certificates  an authority, a device and a service
-    expected.json what queries answer, and the rest in numbers
+lake          what the rows below became, with changed, widened, deleted, merged and dead rows, and a checkpoint
+log           the embedded log: batches, moved shards, checkpoints of the bridge, a consumer's offsets
+jobs          a job file as the manual has it
+spool         rows of a device that wait for a broker
+replay        files that were sent as far as they went, and one that waits
+certificates  an authority, a device and a service
+expected.json what queries answer, and the rest in numbers
 """
 
 from __future__ import annotations
 
-import contextlib
 import json
-import os
-import signal
-import socket
-import subprocess
-import sys
-import tarfile
-import tempfile
 import time
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pyarrow as pa
@@ -35,11 +20,8 @@ from kafka import KafkaConsumer, TopicPartition
 from kafka.structs import OffsetAndMetadata
 
 import lake
+from tests.released.release_commands import edgewater, query, refusing_broker, running, until, wait_for_rows
 
-HERE = Path(__file__).resolve().parent
-EDGEWATER = (sys.executable, "-P", "-m", "edge_agent.cli")
-KINDS = ("lake", "log", "spool", "jobs", "replay", "certificates")
-TIMEOUT_S = 60.0
 FUNCTION_ROWS = 40
 CHANGES = 110
 """As many transactions of one row: more than there are between two checkpoints, and enough files to merge."""
@@ -80,53 +62,11 @@ QUERIES = {
 """One row each: what the released version answers itself before the samples are stored."""
 
 
-def edgewater(*words: str | Path, status: int = 0) -> str:
-    """`edgewater WORDS`; what it said."""
-    command = [*EDGEWATER, *map(str, words)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120, stdin=subprocess.DEVNULL)
-    if done.returncode != status:
-        raise SystemExit(f"{command} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
-    return done.stdout
-
-
-@contextlib.contextmanager
-def running(*words: str | Path, ready: str) -> Iterator[subprocess.Popen[bytes]]:
-    """`edgewater WORDS` once it has said `ready`, ended with Ctrl-C."""
-    with tempfile.NamedTemporaryFile("rb") as output:
-        command = [*EDGEWATER, *map(str, words)]
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output.fileno(), stderr=subprocess.STDOUT)
-        try:
-            until(lambda: ready in Path(output.name).read_text("utf-8"), f"{words} says {ready!r}")
-            yield process
-        finally:
-            process.send_signal(signal.SIGINT)
-            process.wait(TIMEOUT_S)
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    """Ask again and again, and give up after TIMEOUT_S."""
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        if time.monotonic() > deadline_s:
-            raise SystemExit(f"waited {TIMEOUT_S:g} s until {what}")
-        time.sleep(0.1)
-
-
-def answer(sql: str) -> list[object]:
-    """The one row that the lake answers; an empty one while there is no such table."""
-    with lake.open("data") as here:
-        try:
-            (row,) = here.query(sql).arrow().to_pylist()
-        except Exception as error:  # noqa: BLE001 - errors have another name in each release
-            return [str(error)]
-    return list(row.values())
-
-
 def answers(table: str) -> None:
     """Wait until the lake answers what QUERIES say of `table`."""
     for sql, row in QUERIES.items():
         if sql.endswith(f"FROM {table}"):
-            until(lambda sql=sql, row=row: answer(sql) == row, f"{sql} gives {row}, not {answer(sql)}")
+            wait_for_rows(sql, [row])
 
 
 def stack() -> dict[str, object]:
@@ -186,10 +126,7 @@ def change_the_lake() -> None:
 
 def leave_rows_waiting() -> None:
     """A device and a replay whose broker refuses them."""
-    with socket.socket() as nobody:
-        # Bound and not listening: refused, and nobody else gets the port meanwhile.
-        nobody.bind(("127.0.0.1", 0))
-        url = f"mqtt://127.0.0.1:{nobody.getsockname()[1]}"
+    with refusing_broker() as url:
         spool = Path("data/agent/pump")
         agent = ("agent", "run", "pump.py", "--device", "pump", "--dir", spool, "--mqtt", url)
         with running(*agent, "--drain-timeout-s", "0", ready="runs"):
@@ -214,29 +151,20 @@ def certificates() -> None:
         edgewater("agent", "enroll", token, "--identity", place / "pump")
 
 
-def main(name: str) -> None:
-    """Everything, into the folder `name`."""
-    assert HERE.parents[1] not in Path(lake.__file__).resolve().parents, "this is the checkout's code; see PYTHONPATH"
-    with tempfile.TemporaryDirectory() as work:
-        os.chdir(work)
-        numbers = stack()
-        change_the_lake()
-        for sql, row in QUERIES.items():
-            assert answer(sql) == row, (sql, answer(sql))
-        leave_rows_waiting()
-        certificates()
-        Path("data/agent").rename("spool")
-        for kind in ("lake", "log"):
-            Path("data", kind).rename(kind)
-        target = HERE / name
-        target.mkdir(exist_ok=True)
-        for kind in KINDS:
-            with tarfile.open(target / f"{kind}.tar.xz", "w:xz") as archive:
-                archive.add(kind)
-        found = {"at_s": int(time.time()), "waiting": FUNCTION_ROWS, **numbers, "queries": QUERIES}
-        (target / "expected.json").write_text(json.dumps(found, indent=2) + "\n")
-    print({path.name: path.stat().st_size for path in sorted(target.iterdir())})
+def main() -> None:
+    """Leave one folder for each kind of sample in `samples`, and expected.json beside them."""
+    numbers = stack()
+    change_the_lake()
+    for sql, row in QUERIES.items():
+        assert query(sql) == [row], (sql, query(sql))
+    leave_rows_waiting()
+    certificates()
+    Path("data/agent").rename("samples/spool")
+    for folder in map(Path, ("data/lake", "data/log", "jobs", "replay", "certificates")):
+        folder.rename(Path("samples", folder.name))
+    expected = {"at_s": int(time.time()), "waiting": FUNCTION_ROWS, **numbers, "queries": QUERIES}
+    Path("samples/expected.json").write_text(json.dumps(expected, indent=2) + "\n")
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

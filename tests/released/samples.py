@@ -1,0 +1,37 @@
+"""Unpack the samples of a release, and query their lakes."""
+
+from __future__ import annotations
+
+import tarfile
+from pathlib import Path
+from typing import Any
+
+import lake
+from tests.kit.released_wheels import RELEASES_FOLDER
+from tests.kit.wait import until
+
+
+def releases_with(file: str) -> list[Path]:
+    """Return the folder of each release that has `file`."""
+    return sorted(path.parent for path in RELEASES_FOLDER.glob(f"*/{file}"))
+
+
+def unpacked(release: Path, kind: str, target: Path) -> Path:
+    """Unpack the sample `kind` of a release into `target`, and return its folder."""
+    with tarfile.open(release / f"{kind}.tar.xz") as archive:
+        safely = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # not in Debian 12's Python
+        archive.extractall(target, **safely)  # noqa: S202 - an archive of our own
+    return target / kind
+
+
+def rows_of(here: lake.Lake, sql: str) -> list[tuple[Any, ...]]:
+    """Return the rows of a query as tuples."""
+    return [tuple(row.values()) for row in here.query(sql).arrow().to_pylist()]
+
+
+def wait_for_rows(here: lake.Lake, sql: str, expected: list[tuple[Any, ...]]) -> None:
+    """Wait until a query returns exactly `expected`. A failure shows what it returned last."""
+    try:
+        until(lambda: rows_of(here, sql) == expected, what=sql)
+    except AssertionError as error:
+        raise AssertionError(f"{error}\nexpected {expected}\nreturned {rows_of(here, sql)}") from None
