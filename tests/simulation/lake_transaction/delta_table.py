@@ -2,8 +2,8 @@
 
 What it keeps to is held against the real library by `test_delta_table.py`: a handle stays at the version that it
 loaded, its own commits included, until it is told to update; a commit is refused when since that version somebody
-committed with the same application, changed the columns, or removed a file that it removes too; everything else is
-committed on top; the application's number itself is not looked at; an empty file is a version without changes, unless
+committed with the same application, changed the columns or properties, or removed a file that it removes too; the rest
+is committed on top; the application's number itself is not looked at; an empty file is a version without changes, unless
 it is the first; a version that is missing in between makes the table unreadable, but for older versions.
 """
 
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any, Self
@@ -32,12 +32,13 @@ __all__ = ["SimulatedDeltaTable", "TableState", "added_by", "commit_content", "c
 
 @dataclass(frozen=True)
 class TableState:
-    """A table at a version: the applications' numbers, the live files, the columns, how often each file was added."""
+    """A table at a version: the applications' numbers, the live files, the columns and the properties."""
 
     version: int
     applications: tuple[tuple[str, int], ...]
     files: tuple[str, ...]
     columns: tuple[tuple[str, str], ...]
+    properties: tuple[tuple[str, str], ...]
 
 
 def commit_content(
@@ -45,11 +46,11 @@ def commit_content(
     removes: Sequence[str] = (),
     application: tuple[str, int] | None = None,
     columns: Sequence[tuple[str, str]] | None = None,
+    properties: Mapping[str, str] | None = None,
 ) -> bytes:
     """The bytes of one version's file: one line of JSON without a newline, as Delta logs have."""
-    return json.dumps(
-        {"add": list(adds), "remove": list(removes), "application": application, "columns": columns}
-    ).encode()
+    content = {"add": list(adds), "remove": list(removes), "application": application, "columns": columns}
+    return json.dumps(content | ({"properties": properties} if properties else {})).encode()
 
 
 @functools.cache
@@ -87,8 +88,10 @@ def state_of(commits: tuple[bytes, ...]) -> TableState:
     applications: dict[str, int] = {}
     files: dict[str, None] = {}
     columns: tuple[tuple[str, str], ...] = ()
+    properties: dict[str, str] = {}
     for content in commits:
         commit = _parsed(content)
+        properties |= commit.get("properties", {})
         files.update(dict.fromkeys(commit["add"]))
         for path in commit["remove"]:
             files.pop(path, None)
@@ -96,14 +99,14 @@ def state_of(commits: tuple[bytes, ...]) -> TableState:
             applications[commit["application"][0]] = commit["application"][1]
         if commit["columns"] is not None:
             columns = tuple((name, kind) for name, kind in commit["columns"])
-    return TableState(len(commits) - 1, tuple(applications.items()), tuple(files), columns)
+    return TableState(len(commits) - 1, tuple(applications.items()), tuple(files), columns, tuple(properties.items()))
 
 
 def conflicts(content: bytes, others: Sequence[bytes]) -> bool:
     """Whether a commit is refused because of what others committed since its version was loaded."""
     commit = _parsed(content)
     for other in map(_parsed, others):
-        if other["columns"] is not None:
+        if other["columns"] is not None or "properties" in other:
             return True
         if commit["application"] and other["application"] and commit["application"][0] == other["application"][0]:
             return True
@@ -133,13 +136,13 @@ class SimulatedDeltaTable:
 
     @classmethod
     def create(
-        cls, location: str, schema: pa.Schema, mode: str, configuration: object, storage_options: None = None
+        cls, location: str, schema: pa.Schema, mode: str, configuration: Mapping[str, str], storage_options: None = None
     ) -> Self:
         """The table, made if there is none."""
         assert isinstance(location, Location)
         assert mode == "ignore"
         assert storage_options is None
-        content = commit_content(columns=_columns(Schema.from_arrow(schema).fields))
+        content = commit_content(columns=_columns(Schema.from_arrow(schema).fields), properties=configuration)
         if location.channel.ask(("commit", str(location), -1, content)) == FAILED:
             raise DeltaError("no answer")
         return cls(location)
@@ -177,8 +180,12 @@ class SimulatedDeltaTable:
         return ProtocolVersions(1, 2, None, None)
 
     def metadata(self) -> SimpleNamespace:
-        """Without any property."""
-        return SimpleNamespace(configuration={})
+        """Return the table's properties."""
+        return SimpleNamespace(configuration=dict(self._state.properties))
+
+    def set_table_properties(self, properties: Mapping[str, str], post_commithook_properties: object) -> None:
+        """Change properties in a commit of its own."""
+        self._commit(commit_content(properties=properties))
 
     @property
     def alter(self) -> Self:

@@ -158,6 +158,14 @@ def test_columns_are_added_by_one(tables: Real | Simulated) -> None:
     assert [field.name for field in opened.schema().fields] == ["row", "unit"]
 
 
+def test_changed_properties_make_older_handles_fail(tables: Real | Simulated) -> None:
+    first, second = _made(tables), tables.open(tables.location)
+    first.alter.set_table_properties({"delta.dataSkippingStatsColumns": "row"}, post_commithook_properties=HOOKS)
+    with pytest.raises(CommitFailedError):
+        _commit(second, "lake", 1, ("x",))
+    assert tables.open(tables.location).metadata().configuration["delta.dataSkippingStatsColumns"] == "row"
+
+
 def test_a_file_is_removed_by_one(tables: Real | Simulated) -> None:
     """Two that remove the same file: the second is refused."""
     _commit(_made(tables), "lake", 1, ("x",))
