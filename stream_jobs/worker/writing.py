@@ -133,6 +133,8 @@ class LakeWriter:
         self._woken = threading.Event()
         self._applier = ThreadPoolExecutor(1, "apply")
         self._applying: Future[None] | None = None
+        self._closing = threading.Lock()
+        self._closed = False
         self._handovers = Handovers(lambda number: lake.chain(job.name, number), self._log)
         self._unpublished: deque[tuple[int, Sequence[tuple[Any, Any]]]] = deque(maxlen=WINDOW_TRANSACTIONS)
 
@@ -142,6 +144,8 @@ class LakeWriter:
 
     def close(self) -> None:
         """Wait for the applying under way, close the connection to the log, let another worker apply from now on."""
+        with self._closing:
+            self._closed = True
         self._applier.shutdown(wait=True)
         self._forget_log()
         try:
@@ -331,7 +335,7 @@ class LakeWriter:
         if self._applying is not None:
             self._applying.result()
         self._unpublished.append((self.last_transaction, result.samples))
-        self._applying = self._applier.submit(self._apply)
+        self._start_applying()
         return result
 
     def _landed(self, result: StepResult, began_ns: int, **transaction: int) -> None:
@@ -407,7 +411,13 @@ class LakeWriter:
             if not self._applying.done():
                 return
             self._applying.result()  # what it could not expect ends the worker
-        self._applying = self._applier.submit(self._apply)
+        self._start_applying()
+
+    def _start_applying(self) -> None:
+        # A step or a tick can still be running when `close` is called. The next worker then applies its transaction.
+        with self._closing:
+            if not self._closed:
+                self._applying = self._applier.submit(self._apply)
 
     def _apply(self) -> None:
         crash_point("worker.apply.before")

@@ -275,6 +275,13 @@ def test_an_assignment_waits_for_the_log_and_then_gives_up() -> None:
     run(hasty, giving_up)
 
 
+def test_tick_after_the_writer_was_closed_starts_nothing() -> None:
+    writer = World().service.writer
+    writer.close()
+    writer.apply_rest()
+    assert writer._applying is None
+
+
 def test_a_newer_assignment_wins() -> None:
     """An assignment that waits is given up by the next one."""
     world = World(2)
