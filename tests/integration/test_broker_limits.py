@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from edgewater.protocol.wire import decode_header
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.mosquitto import Mosquitto
@@ -25,6 +27,7 @@ def small():
 """
 
 
+@pytest.mark.real
 def test_large_batches_pass_a_broker_with_small_limits(tmp_path: Path) -> None:
     """With MQTT 5 it says what it takes: how large a message, and how many at once."""
     requires("mosquitto")

@@ -87,6 +87,7 @@ def test_a_service_of_kubernetes_may_have_our_name(section: str, settings: type)
     assert load(settings, section, environment=given) == load(settings, section, environment={})
 
 
+@pytest.mark.real
 @pytest.mark.parametrize(
     ("version", "wide"), [("3.1.1", "hall/#"), ("5", "hall/#"), ("5", "hall/7/+")], ids=["3", "5", "5-neither-holds"]
 )

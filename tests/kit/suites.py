@@ -91,7 +91,7 @@ def main(words: list[str]) -> int:
         print(f"no suite matches; the suites are: {'; '.join(suite.name for suite in SUITES)}", file=sys.stderr)
         return 2
     seed = os.environ.get(SEED_VARIABLE) or str(secrets.randbelow(2**32))
-    environment = {"EDGEWATER_PATIENCE": "3", **os.environ, SEED_VARIABLE: seed}
+    environment = {**os.environ, SEED_VARIABLE: seed}
     suites = suites or [*SUITES, EVERY_CRASH_POINT]
     with tempfile.TemporaryDirectory(prefix="edgewater-kills-") as kills_folder:
         results = {suite: run_suite(suite, environment, kills_folder) for suite in suites}

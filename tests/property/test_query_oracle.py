@@ -69,7 +69,10 @@ def test_answers_equal_the_reference_with_more_seeds_and_queries(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("state", ["single_file", "dictionary_fallback", "nan_and_infinity", "deletes"])
+@pytest.mark.parametrize(
+    "state",
+    ["single_file", "dictionary_fallback", pytest.param("nan_and_infinity", marks=pytest.mark.story), "deletes"],
+)
 def test_answers_from_an_object_store_equal_the_reference(
     moto: Moto, monkeypatch: pytest.MonkeyPatch, seed: int, state: str
 ) -> None:

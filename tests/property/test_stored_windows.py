@@ -65,6 +65,8 @@ def world(tmp_path):
         yield found
 
 
+@pytest.mark.story
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("window", "first"),
     [

@@ -169,6 +169,7 @@ def _routes(service: str) -> list[str]:
     return paths
 
 
+@pytest.mark.long
 def test_console_answers_every_documented_route(tmp_path: Path) -> None:
     data = unpacked(releases_with("plant.tar.xz")[0], "plant", tmp_path) / "data"
     (data / "console-users").unlink()

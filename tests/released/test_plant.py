@@ -156,6 +156,7 @@ def assert_jobs_continued(here: Lake) -> None:
     assert rows_of(here, "SELECT device, value FROM bills_late") == [("boiler-1", 98)]
 
 
+@pytest.mark.long
 def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     add_reading(plant, "boiler-1", 98, hour=13)
     with (
@@ -166,6 +167,7 @@ def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     assert_jobs_continued(here)
 
 
+@pytest.mark.long
 def test_alarms_stay_open_and_the_unsent_message_is_sent_once(plant: Path, here: Lake) -> None:
     assert rows_of(here, ALARMS) == STORED_ALARMS
     assert rows_of(here, UNSENT) == [("5", "raised")]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.kit.released_wheels import missing_history
 from tests.kit.required import allowed_skip, requires
 
@@ -16,6 +18,7 @@ def git(folder: Path, *words: str) -> str:
     return done.stdout.strip()
 
 
+@pytest.mark.long
 def test_shallow_clone_is_told_to_fetch_the_history_and_source_archive_to_clone(tmp_path: Path) -> None:
     requires("released-wheels")
     origin, clone = tmp_path / "origin", tmp_path / "clone"

@@ -52,6 +52,8 @@ def modelled(rows):
     return found
 
 
+@pytest.mark.story
+@pytest.mark.long
 def test_any_order_and_any_end(tmp_path, seed) -> None:
     """The alarms are those of all rows in the order of their time; who heard of one hears once how it went on."""
     chance, stack, now = random.Random(seed), Stack(tmp_path, HOT), datetime.now(UTC)

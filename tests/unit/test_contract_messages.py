@@ -73,7 +73,7 @@ def test_a_nested_message_is_refused(kilobyte: bytes) -> None:
         (tables.decode_table, b"\x94\x01\x01\x90"),
         (decode_dead_letter, b"\x97\x01\x01\xa0\xa0\xc4\x00\x01"),
         (decode_checkpoint, b"\x96\x01\xa0\x01\xc4\x00\x01"),
-        (decode_from_function, b"\x9a\xa6report\x01\x01\x01\xc2\x01\x01\x01\xa0"),
+        (decode_from_function, b"\x9b\xa6report\x01\x01\x01\xc2\x01\x01\x01\xa0\x01"),
     ):
         with pytest.raises(DecodeError, match="recursion"):
             decode(start + kilobyte)

@@ -6,12 +6,16 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.kit.landed_lake import landed_lake
 from tests.kit.wait import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.story
+@pytest.mark.long
 def test_a_lake_is_asked_from_python(tmp_path: Path) -> None:
     """SQL, a scan, pandas and Polars give the ten readings of each device."""
     landed_lake(tmp_path / "lake").close()

@@ -116,6 +116,7 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
         yield connection
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("place", ["directory", "store"])
 def test_answers_are_those_of_duckdbs_own_tables(
     snapshot: lake.Snapshot, plain: duckdb.DuckDBPyConnection, place: str
