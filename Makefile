@@ -66,11 +66,11 @@ demo: $(STAMP)  ## the whole path on this machine: readings of this computer, in
 	@$(BIN)/edgewater demo
 
 test: $(STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about two minutes
-	@EDGEWATER_REQUIRE=embedded $(PYTEST) -n 3 -m "not long and not real" $(ARGUMENTS) $(QUICK_FOLDERS)
+	@EDGEWATER_REQUIRE=embedded $(PYTEST) -n 3 -m "not (slow or long or real)" $(ARGUMENTS) $(QUICK_FOLDERS)
 
-test-stories: $(STAMP)  ## one story for each feature, on real Mosquitto, Kafka, S3, PostgreSQL and Chromium
+test-stories: $(STAMP)  ## one story for each feature, on real Mosquitto, Kafka, S3, PostgreSQL and Chromium; and the slow tests
 	@$(BIN)/python -m tests.kit.prepare_kafka
-	@$(PYTEST) -n 3 -x -m story $(ARGUMENTS) tests
+	@$(PYTEST) -n 3 -x -m "story or slow" $(ARGUMENTS) tests
 
 test-crash-points: $(STAMP)  ## kill -9 at the core crash points, from the spool to the lake
 	@$(PYTEST) -x -m core $(ARGUMENTS) tests/faults/test_crash_points.py

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import random
 import shutil
@@ -63,6 +64,18 @@ def pytest_configure(config: pytest.Config) -> None:
     """Give Hypothesis the seed of this run, before its plugin reads the option."""
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = str(current_seed())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Keep the imported modules and collected tests out of garbage collection, where they cost a sixth of the time."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_report_header() -> str:

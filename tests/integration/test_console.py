@@ -130,8 +130,7 @@ def test_an_alarm_is_confirmed_and_a_device_gets_a_name(console: str, tmp_path: 
         browser.until("$('h1').textContent === 'Keller' && $('.now')?.textContent === '1.80 bar'")
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stack_that_does_not_run_has_a_console_of_its_own(tmp_path: Path) -> None:
     """`edgewater console` says where it is, what it found, and ends with SIGTERM at once."""
     (tmp_path / "run").mkdir()

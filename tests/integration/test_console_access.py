@@ -53,8 +53,7 @@ def sign_in(browser: Browser, password: str) -> None:
     press(browser, "Enter", 13, "\r")
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_its_certificate_is_from_the_stacks_authority(tmp_path: Path, port: str) -> None:
     """Whoever trusts that one reaches the console without a warning, and has to sign in."""
     trusted = ssl.create_default_context(cafile=tmp_path / "console" / "authorities.pem")

@@ -95,8 +95,7 @@ def test_each_command_runs_and_fits(directory: str, words: list[str]) -> None:
     assert all(len(line) <= 80 for line in tables), text
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_terminal_of_few_columns_gets_a_table_that_fits(directory: str) -> None:
     """Columns are left out at the right and named below."""
     text, status = _on_terminal("lake", "query", "FROM readings LIMIT 2", "--dir", directory, columns=50)
@@ -152,8 +151,7 @@ def test_bytes_go_into_pipes_only(directory: str) -> None:
     assert found.stdout == b"\xed\x47\x00\x1b[2J" * 1000
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_machines_get_utf_8_whatever_the_locale(directory: str) -> None:
     """A pipe's encoding does not depend on who runs the command."""
     found = _run(
@@ -168,6 +166,7 @@ def test_machines_get_utf_8_whatever_the_locale(directory: str) -> None:
     assert found.stdout == '"s"\n"grün"\n'.encode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["csv", "table"])
 def test_ctrl_c_ends_a_query_at_once(directory: str, tmp_path: Path, form: str) -> None:
     """Status 130, nothing on the way to --output is left, no temporary files either."""

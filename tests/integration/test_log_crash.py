@@ -117,8 +117,7 @@ def test_nothing_acknowledged_is_lost_or_doubled(log: LogServer, seed: int) -> N
         assert values[partition] == sent[partition], f"seed {seed}: not once, or not in order"
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restart_changes_nothing_for_an_open_consumer(log: LogServer) -> None:
     """A consumer that waits at the end gets what comes after a clean restart, from the same offsets."""
     consumer = KafkaConsumer(bootstrap_servers=log.bootstrap, reconnect_backoff_ms=50, reconnect_backoff_max_ms=200)

@@ -66,6 +66,7 @@ def changed(admin: Any, topic: str, key: str, value: str) -> Iterator[None]:
             yield
 
 
+@pytest.mark.slow
 def test_a_wrong_setting_is_named_and_put_right(tmp_path: Path) -> None:
     """Each setting that loses records or their times, on a bridge's start and on a worker's."""
     with EmbeddedLog(tmp_path / "log", tmp_path / "run") as log:

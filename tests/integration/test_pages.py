@@ -52,6 +52,7 @@ def test_blocks_are_found_with_their_lines() -> None:
     assert second.commands() == [("echo 3", 0), ("false", 1)]
 
 
+@pytest.mark.slow
 def test_a_page_that_lies_fails(tmp_path: Path) -> None:
     """A command with another status than the page says is a failure that names page and line."""
     page = tmp_path / "page.md"

@@ -107,8 +107,7 @@ def test_membership_outlives_a_lake_that_cannot(log: EmbeddedLog, monkeypatch: p
     assert threading.current_thread() not in seeking
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_damaged_lake_ends_the_worker(log: EmbeddedLog) -> None:
     """When a partition's state cannot be read the process ends with what a person has to do, it does not hang."""
 

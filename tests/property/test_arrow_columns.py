@@ -8,6 +8,7 @@ import zlib
 from typing import Any
 
 import pyarrow as pa
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -53,6 +54,7 @@ def _same(left: Any, right: Any) -> bool:
     return left == right or (isinstance(left, float) and math.isnan(left) and math.isnan(right))
 
 
+@pytest.mark.slow
 @given(batches_of_values())
 def test_any_columns_come_out_equal(drawn: tuple[dict[str, str], list[dict[str, list[Any]]]]) -> None:
     """encode -> wire -> Arrow gives every value of every batch back, in order, with its place."""

@@ -100,6 +100,7 @@ def test_a_restored_state_goes_on_exactly_as_the_original(
     assert other.to_bytes() == dedup.to_bytes()
 
 
+@pytest.mark.slow
 @given(records, st.lists(st.booleans(), min_size=120, max_size=120), st.integers(0, 20))
 def test_a_state_and_what_changed_since_are_the_state(
     found: list[tuple[str, int, int, int, bool]], keeps: list[bool], days: int
@@ -159,6 +160,7 @@ def test_damaged_state_is_refused(data: bytes) -> None:
             PartitionDedup.from_bytes(candidate)
 
 
+@pytest.mark.slow
 @given(st.integers(1, 64))
 def test_every_shard_has_one_owner_in_table_1(partitions: int) -> None:
     """Over all partitions' deduplicates, each device is owned by exactly one."""

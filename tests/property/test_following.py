@@ -97,8 +97,7 @@ def parts(chance: random.Random, rows: list[dict[str, Any]]) -> Iterator[pa.Tabl
         at = after
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_any_order_and_any_end(tmp_path: Path, seed: int) -> None:
     """Rows come in transactions of any size, late ones too; the follower ends at any moment, or is another one; files
@@ -129,8 +128,7 @@ def test_any_order_and_any_end(tmp_path: Path, seed: int) -> None:
     assert letters == len([row for row in rows if row["value"] == 13])
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_two_processes_of_a_job(tmp_path: Path) -> None:
     """One finds out that the other was there, and nothing counts twice."""
     job, rows = made_job(), rows_of(random.Random(1), 20)

@@ -6,6 +6,7 @@ import math
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -69,6 +70,7 @@ def same(sent: Any, found: Any) -> bool:
     return type(sent) is type(found) and sent == found
 
 
+@pytest.mark.slow
 @given(table=tables(), batch_rows=st.integers(1, 10), calls=st.integers(1, 3))
 def test_rows_come_back_exactly(table: list[dict[str, Any]], batch_rows: int, calls: int) -> None:
     """Through collector, wire message and back: same rows in order, same values, same types; absent is null."""

@@ -106,8 +106,7 @@ def _folded(connection: duckdb.DuckDBPyConnection, partials: pa.Table) -> list[d
     return answer.set_column(index, "minute", answer["minute"].cast(pa.int64())).to_pylist()  # type: ignore[no-any-return]
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 @given(rows=ROWS, cuts=st.lists(st.integers(0, 60), max_size=6), seed=st.integers(0, 1 << 32))
 def test_folding_partials_equals_aggregating_raw_rows(
     connection: duckdb.DuckDBPyConnection, rows: list[Row], cuts: list[int], seed: int
@@ -124,8 +123,7 @@ def test_folding_partials_equals_aggregating_raw_rows(
             assert _same(found[name], value), (name, value, found)
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 @given(values=st.lists(st.floats(-1e3, 1e3), min_size=2, max_size=50), shift=st.sampled_from([0.0, 1e9]))
 def test_variance_survives_a_large_mean(
     connection: duckdb.DuckDBPyConnection, values: list[float], shift: float

@@ -27,6 +27,7 @@ LIMITS = Limits(1 << 40, 1 << 30)
 HOUR_S = 3600
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 100_000), max_size=300), st.randoms(use_true_random=False))
 def test_a_row_is_rewritten_a_logarithm_of_times_and_few_files_are_left(
     sizes: list[int], generator: random.Random

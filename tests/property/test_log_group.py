@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -119,6 +120,7 @@ class World:
             assert group.next_deadline_s() < float("inf"), "who waits has a deadline"
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(steps)
 def test_invariants_of_a_group(history: list[tuple[str, int, float]]) -> None:

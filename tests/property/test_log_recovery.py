@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -135,6 +136,7 @@ def run(history: History, step: str, number: int) -> None:
             history.lose_a_seal(number)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(steps)
 def test_any_history_keeps_what_was_synced(history_steps: list[tuple[str, int]]) -> None:

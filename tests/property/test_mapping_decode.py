@@ -50,6 +50,7 @@ def decoded(number: int, topic: str, payload: bytes) -> list[Item]:
         return []
 
 
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(number=st.integers(0, len(MAPPINGS) - 1), topic=TOPICS, payload=PAYLOADS)
 def test_any_message_gives_rows_that_travel_or_a_reason(number: int, topic: str, payload: bytes) -> None:

@@ -65,8 +65,7 @@ def world(tmp_path):
         yield found
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("window", "first"),
     [
@@ -127,6 +126,7 @@ def test_results_outlive_their_rows(world):
     assert world.totals() == [10, 2, 23]
 
 
+@pytest.mark.slow
 def test_a_changed_query(world):
     """Counts for the past; other windows, and results that must not change, are not mixed with these."""
     world.write((FIRST, 1), (FIRST, 2))
@@ -141,6 +141,7 @@ def test_a_changed_query(world):
     assert world.totals() == []
 
 
+@pytest.mark.slow
 def test_windows_that_fail_hold_no_others_up(world):
     """And are not forgotten over a restart."""
     query = HOURS.replace("sum(value)", "sum(value::TINYINT)::DOUBLE")

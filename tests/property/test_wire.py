@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from array import array
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -47,6 +48,7 @@ def values_of(column: columns.Column) -> list[object]:
     return [v if column.validity[i >> 3] >> (i & 7) & 1 else None for i, v in enumerate(found)]
 
 
+@pytest.mark.slow
 @given(optional_columns, st.integers(1, 1 << 62), st.booleans())
 def test_columns_go_through_a_message_unchanged(values: tuple[list, ...], seq: int, compress: bool) -> None:
     """Integers, floats, booleans and texts, with nulls among them, come out as they went in."""

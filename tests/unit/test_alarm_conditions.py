@@ -52,8 +52,7 @@ def modelled(rows):
     return found
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_any_order_and_any_end(tmp_path, seed) -> None:
     """The alarms are those of all rows in the order of their time; who heard of one hears once how it went on."""
     chance, stack, now = random.Random(seed), Stack(tmp_path, HOT), datetime.now(UTC)
@@ -128,6 +127,7 @@ def test_a_clock_that_is_ahead(tmp_path) -> None:
     assert alarms(stack) == [("ended",)]
 
 
+@pytest.mark.slow
 def test_a_query_and_a_table(tmp_path) -> None:
     """Raised once over a restart, and over when no row says so; a query that fails is in the status."""
     sql = "SELECT device, mean AS value, '{name}' AS why FROM mean_of('temperature', '1h') WHERE mean > 50"
@@ -147,6 +147,7 @@ def test_a_query_and_a_table(tmp_path) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_confirmed_and_then_without_a_rule(tmp_path, capsys) -> None:
     """Programs hear once who has it, and that it ends with its rule."""
     stack, where = Stack(tmp_path, LIMIT + "above = 80\n"), ["--dir", str(tmp_path)]

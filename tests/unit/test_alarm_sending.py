@@ -91,6 +91,7 @@ def test_what_comes_together_is_one_mail(tmp_path, mail) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_quiet_hours(tmp_path, mail) -> None:
     """Let critical ones through; afterwards comes what is true by then."""
     stack = Stack(tmp_path, f'{HOT}{FIRE}{mail[0]}quiet = "Mon-Sun"\n[alarm]\ntimezone = "UTC"\n')
@@ -104,6 +105,7 @@ def test_quiet_hours(tmp_path, mail) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_muted_and_few_an_hour(tmp_path, mail) -> None:
     """Little things do not use up what critical ones need."""
     stack = Stack(tmp_path, f"{HOT}{FIRE}{mail[0]}per_hour = 2\n")
@@ -114,6 +116,7 @@ def test_muted_and_few_an_hour(tmp_path, mail) -> None:
     assert [one["Subject"].split()[0] for one in mail[1]] == ["a:", "b:", "[critical]"]
 
 
+@pytest.mark.slow
 def test_chat(tmp_path, web, caplog) -> None:
     """Follows no redirect, mentions nobody, and keeps its address to itself."""
     stack = Stack(tmp_path, f'{HOT}[to.them]\nchat = "json://{web.place}"\n')
@@ -138,6 +141,7 @@ def test_a_signed_webhook_in_its_own_form(tmp_path, web, monkeypatch) -> None:
     assert json.loads(body) == {"who": ['"a"'], "room": 2}
 
 
+@pytest.mark.slow
 def test_a_server_that_talks_nonsense_for_long(tmp_path, web) -> None:
     """Gets what still matters afterwards, and is left alone for as long as it asks."""
     stack = Stack(tmp_path, f'{HOT}[to.them]\nhttp = "http://{web.place}"\nkeep = "1ms"\n')

@@ -154,6 +154,7 @@ def stack(tmp_path: Path) -> Stack:
 
 
 class TestLimits:
+    @pytest.mark.slow
     def test_from_the_beginning_to_the_end(self, stack: Stack) -> None:
         """Said once each, with what the register knows; a peak is nothing, a value between the limits ends nothing."""
         change(stack.lake, {"boiler-1": {"name": "Boiler 3", "temperature.unit": "°C"}}, datetime.now(UTC))
@@ -370,6 +371,7 @@ def store(messages):
         stack.started().look()
         assert stack.told.read_text() == "boiler-1: temperature 95, above 80\n" * 2
 
+    @pytest.mark.slow
     def test_a_lamp(self, stack: Stack, monkeypatch: pytest.MonkeyPatch) -> None:
         """Stays on while any alarm of its device lasts."""
         came: list[tuple[str, str]] = []

@@ -111,6 +111,7 @@ def _opened(dedup: PartitionDedup, device: str, count: int) -> None:
             dedup.apply(dedup.next_offset, at_s * 1000 + lot.randrange(900), message_header(message))
 
 
+@pytest.mark.slow
 def test_a_shard_of_devices_that_are_switched_on_all_day_moves() -> None:
     """Four of them, each with the openings of thirty days: 345 KB of state, which IN carries compressed."""
     tables = _tables(0, 1)

@@ -40,6 +40,7 @@ def publishes(draw: st.DrawFn) -> Publish:
     )  # fmt: skip
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(publishes(), st.just(PINGRESP)), max_size=8), st.data())
 def test_packets_come_out_as_they_went_in_however_the_bytes_arrive(
     sent: list[Publish | bytes], data: st.DataObject

@@ -113,8 +113,7 @@ def test_bounds(bench: Bench) -> None:
         assert silent.recv(10) == b"", "closed without a word"
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_anything_may_come(bench: Bench, seed: int) -> None:
     """Whatever a stranger sends, over TLS or beside it, ends in an answer of ours or a closed connection; the server
     goes on, and no line of its log is about a fault."""

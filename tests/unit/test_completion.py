@@ -68,8 +68,7 @@ def offered(found: str) -> set[str]:
     return {line.split("\t")[0].rstrip("/ ") for line in found.splitlines() if line.strip()}
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "expected"), CASES)
 def test_bash(folder: Path, line: str, expected: set[str]) -> None:
     """bash calls the function with the words so far; what it leaves in COMPREPLY is offered."""
@@ -86,8 +85,7 @@ def test_bash(folder: Path, line: str, expected: set[str]) -> None:
     assert done.stderr == ""
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "expected"), CASES)
 def test_fish(folder: Path, line: str, expected: set[str]) -> None:
     """fish says itself what it offers."""

@@ -249,6 +249,7 @@ def steps_are_those_of_the_rows(page: TestClient, here: lake.Lake) -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_long_steps_are_those_of_the_rows_whatever_changes(directory: Path, page: TestClient) -> None:
     """What is kept of files is right after late rows, after maintenance and after removals, too."""
     with lake.open(directory / "lake") as here:

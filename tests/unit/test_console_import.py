@@ -104,6 +104,7 @@ def test_a_file_that_is_no_table_is_refused_in_the_words_of_the_command(page: Te
     assert "/" not in now["said"].replace("-x.csv", "")
 
 
+@pytest.mark.slow
 def test_where_nothing_runs_the_import_says_what_to_start(page: TestClient) -> None:
     """The file stays, to try again."""
     identifier = come(page, "-keller.csv", CELLAR)

@@ -93,6 +93,7 @@ def _messages(count: int) -> list[bytes]:
     return [readings_message("pi", seq) for seq in range(1, count + 1)]
 
 
+@pytest.mark.slow
 def test_the_step_that_failed_runs_again(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     """Only that one: the job's other tables have the batch already. Replayed twice it lands once."""
     records = records_of(0, _messages(3))
@@ -113,6 +114,7 @@ def test_the_step_that_failed_runs_again(world: World, capsys: pytest.CaptureFix
     assert (world.letters(), len(world.rows("seen")), len(world.rows("readings"))) == (0, 9, 9)
 
 
+@pytest.mark.slow
 def test_a_step_with_a_memory_gets_older_rows_by_a_rerun(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     """The second of three batches was put aside, and the step has read the third: the command says what to do."""
     (file := world.folder / "counting.py").write_text(COUNTING_JOB)

@@ -141,6 +141,7 @@ def test_restore_explains_a_newer_format_and_a_folder_of_backups(run: Command) -
         run("restore", backup, "--dir", "new")
 
 
+@pytest.mark.slow
 def test_backup_finds_no_damage_in_any_state_of_a_healthy_lake(run: Command, monkeypatch: pytest.MonkeyPatch) -> None:
     def check(sql: str = "SELECT sum(x) FROM t") -> None:
         shutil.rmtree("new", ignore_errors=True)

@@ -73,6 +73,7 @@ def test_up_finds_what_runs_and_down_ends_it(tmp_path: Path) -> None:
     assert running(tmp_path) is None
 
 
+@pytest.mark.slow
 def test_what_is_only_starting_is_waited_for_and_can_be_ended(tmp_path: Path) -> None:
     """A second `up` starts no second cluster; `down` finds it before it serves."""
     command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "2"]

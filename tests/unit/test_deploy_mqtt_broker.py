@@ -54,6 +54,7 @@ async def _broker(**settings: int) -> AsyncIterator[tuple[EmbeddedBroker, asynci
         await broker.shutdown()
 
 
+@pytest.mark.slow
 def test_a_client_that_stops_within_a_packet_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     """It says how long its packet is and sends no more of it; with no keep-alive it would stay for ever."""
     monkeypatch.setattr(mqtt_connection, "_PACKET_TIMEOUT_S", 0.3)

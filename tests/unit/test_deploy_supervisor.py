@@ -107,6 +107,7 @@ def test_a_command_line_that_is_not_understood_is_not_tried_again(world: World) 
     assert world.told == []
 
 
+@pytest.mark.slow
 def test_one_that_is_ready_and_dies_over_and_over_ends_it(world: World) -> None:
     """Being ready for a moment does not make it well."""
     world.supervisor.start(world.service("part", "sys.exit(3)"))
@@ -115,6 +116,7 @@ def test_one_that_is_ready_and_dies_over_and_over_ends_it(world: World) -> None:
     assert "hello" in world.supervisor.tail("part")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["first", "then"], ids=["before it is ready", "after it is ready"])
 def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it_recovers(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, when: str

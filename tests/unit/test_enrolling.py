@@ -139,8 +139,7 @@ def test_somebody_in_between(place: TestedAuthority, tmp_path: Path, monkeypatch
     assert token.text() not in str(raised.value)
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_systems_openssl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It makes a key and a request that the authority takes; where it is missing, the package is named."""
     requires("openssl")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import pytest
+
 from edgewater.testing import JobKit
 from tests.kit.processes import ROOT
 
@@ -70,6 +72,7 @@ def test_odd() -> None:
     assert [row["value"] for row in tables("t", [20, 21] * 84 + [20, 27], every_s=3600)["odd"]] == [27]
 
 
+@pytest.mark.slow
 def test_late_rows_count() -> None:
     """Cut anywhere, and with the first part last."""
     rows = [{"name": "energy", "value": value} for value in (1.0, 4.0, 9.0, 16.0)]

@@ -14,8 +14,7 @@ from tests.kit.wait import DEADLINE_S
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_lake_is_asked_from_python(tmp_path: Path) -> None:
     """SQL, a scan, pandas and Polars give the ten readings of each device."""
     landed_lake(tmp_path / "lake").close()

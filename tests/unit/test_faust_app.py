@@ -76,6 +76,7 @@ def test_a_faust_that_does_not_end_keeps_nobody(monkeypatch: pytest.MonkeyPatch)
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_only_one_module_imports_faust() -> None:
     """The rest of the worker runs without Faust (a fresh interpreter shows it)."""
     code = (

@@ -36,6 +36,7 @@ def final(query, after="2 h"):
     return job
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [datetime(2026, 3, 28, tzinfo=UTC), datetime(2026, 10, 24, tzinfo=UTC)])
 def test_days_over_a_change_of_the_clock(tmp_path: Path, first, seed) -> None:
     """Whenever the job looks or is started again: each day once, of the rows that came within two hours of its end."""

@@ -30,8 +30,7 @@ def failed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
 
 
 class TestNew:
-    @pytest.mark.story
-    @pytest.mark.long
+    @pytest.mark.slow
     def test_what_it_writes_passes_its_own_test(self, here: Path, capsys: pytest.CaptureFixture[str]) -> None:
         """The function file is one, and pytest passes on the test beside it."""
         assert main(["functions", "new", "green_house"]) == 0

@@ -87,6 +87,7 @@ def running(application: Any) -> Iterator[Running]:
     service._server.task_dispatcher.shutdown(timeout=2)
 
 
+@pytest.mark.slow
 def test_it_serves_reports_and_stops() -> None:
     """Requests are counted by whose error they are, a bug is told with its place, Stop ends it."""
     with running(app) as found:
@@ -104,6 +105,7 @@ def test_it_serves_reports_and_stops() -> None:
         assert found.status is None
 
 
+@pytest.mark.slow
 def test_it_ends_when_the_app_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     """With all threads stuck in the app the process says so and ends, to be started again."""
     monkeypatch.setattr(wsgi, "STUCK_S", 0.1)
@@ -123,6 +125,7 @@ def test_it_ends_when_the_app_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
         go_on.set()
 
 
+@pytest.mark.slow
 def test_it_ends_with_the_agent() -> None:
     """A closed channel ends it."""
     with running(app) as found:

@@ -36,6 +36,7 @@ def test_is_stuck_at_100_seconds(direct: list[float], gateway: list[tuple[float,
     assert is_stuck(started_s, deadlines_s, 100) is stuck
 
 
+@pytest.mark.slow
 def test_gateway_calls_on_all_threads_are_not_cut_before_their_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wsgi, "STUCK_S", 0.0)
     entered, resume = threading.Barrier(wsgi.THREADS + 1), threading.Event()

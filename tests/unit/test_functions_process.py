@@ -383,6 +383,7 @@ class TestSupervisor:
         assert ["rename" in f.problem for f in found.functions if f.state == "stopped"] == [True]
         assert len({batch.body.count(b"other") for batch in taken}) == 1
 
+    @pytest.mark.slow
     def test_more_functions_than_an_agent_has(self, supervised: Any, monkeypatch: pytest.MonkeyPatch) -> None:
         """Those over the limit are not run, and it is said for as long as that is so."""
         monkeypatch.setattr("edge_agent.functions.supervisor.FUNCTIONS_MAX", 1)
@@ -391,6 +392,7 @@ class TestSupervisor:
         assert [function.name for function in found.functions] == ["tank"]
         assert "pump is not run" in found.problem
 
+    @pytest.mark.slow
     def test_stopping_sends_what_is_gathered(self, supervised: Any) -> None:
         """On stop each process sends its rows and ends by itself; none is left."""
         found, taken = supervised("@every(60)\ndef tank(): return {'level': 1}\n")
@@ -401,6 +403,7 @@ class TestSupervisor:
         assert [batch.rows for batch in taken] == [1]
         assert found.functions[0].state == "stopped"
 
+    @pytest.mark.slow
     def test_a_function_that_does_not_stop_is_killed(self, supervised: Any) -> None:
         """A call that never returns ends with its process, two seconds after stop."""
         found, _ = supervised("@every(1)\ndef stuck():\n    while True: pass\n")
@@ -438,6 +441,7 @@ class TestSupervisor:
         finally:
             found.close()
 
+    @pytest.mark.slow
     def test_rows_that_the_spool_never_took_are_told(self, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
         """While it is full the function's state says that it waits; what it has ends with the agent, which counts."""
         path = tmp_path / "flood.py"
@@ -458,6 +462,7 @@ class TestSupervisor:
 
 
 class TestMessages:
+    @pytest.mark.slow
     def test_large_messages_wait_for_room_in_the_socket(self, supervised: Any) -> None:
         """Messages larger than the socket's buffer arrive whole and in order, and the agent never waits for them."""
         found, taken = supervised(
@@ -474,6 +479,7 @@ class TestMessages:
         assert [row["end"] for row in rows] == [f"{number:03}" for number in range(missed, 30)]
         assert found.states()[0]["waiting"] == 0
 
+    @pytest.mark.slow
     def test_no_more_than_so_many_are_at_a_function(self, supervised: Any, tmp_path: Path) -> None:
         """While a function is busy the rest waits here, where it is bounded."""
         found, _ = supervised(

@@ -92,6 +92,7 @@ class TestTheExample:
         assert text in answer.body
         assert set(answer.headers.get("allow", "").split(", ")) == ({"OPTIONS", "POST"} if status == 405 else {""})
 
+    @pytest.mark.slow
     def test_head_and_options(self, hello: int) -> None:
         """HEAD answers without a body, also for errors, and the connection stays usable; OPTIONS names the methods."""
         with HttpCaller(hello) as caller:
@@ -134,6 +135,7 @@ class TestProtocol:
             assert (answer.status, answer.json["error"]) == (500, "internal error")
             assert (service.counts.requests, service.counts.errors_5xx) == (1, 1)
 
+    @pytest.mark.slow
     def test_expect_continue(self) -> None:
         """A caller who asks first (curl, from 1 MB) is told to go on."""
         with served(echo) as (_, port), HttpCaller(port) as caller:
@@ -204,6 +206,7 @@ class TestLimits:
             assert answer.status == 431
             assert "head exceeds" in answer.json["error"]
 
+    @pytest.mark.slow
     def test_slow_callers_are_cut_off(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Who needs longer than REQUEST_S for one request is cut off, also when a byte comes now and then."""
         monkeypatch.setattr(wsgi, "REQUEST_S", 0.5)
@@ -213,6 +216,7 @@ class TestLimits:
                 until(lambda: caller.send(b"X: y\r\n"), poll_s=0.05)
             assert caller.closed()
 
+    @pytest.mark.slow
     def test_idle_callers_are_cut_off(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """A connection without a byte for IDLE_S is closed."""
         monkeypatch.setattr(wsgi, "IDLE_S", 0.2)
@@ -220,6 +224,7 @@ class TestLimits:
             assert caller.request("GET", "/").status == 200
             assert caller.closed()
 
+    @pytest.mark.slow
     def test_a_caller_who_does_not_read_blocks_no_thread_for_ever(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """An answer nobody takes is given up after IDLE_S, and its thread serves others."""
         monkeypatch.setattr(wsgi, "IDLE_S", 0.3)

@@ -149,6 +149,7 @@ def bundle(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 class TestProgram:
+    @pytest.mark.slow
     def test_a_bundle_is_the_running_program(self, bundle: Path, tmp_path: Path) -> None:
         """Unpacked it has the same files with the same content, all three distributions."""
         unpacked = tmp_path / "unpacked"
@@ -160,6 +161,7 @@ class TestProgram:
             assert ours.items() <= theirs.items()
             assert len(ours) > 5
 
+    @pytest.mark.slow
     def test_each_python_has_its_own_wheels(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """What pip brings for another Python may have the same name as a wheel from here, and other content."""
 

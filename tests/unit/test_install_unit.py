@@ -20,8 +20,7 @@ SYSTEM = system_layout()
 USER = user_layout({"HOME": "/srv/a home", "XDG_STATE_HOME": "relative"}, 1000)
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", [SYSTEM, USER], ids=["system", "user"])
 @pytest.mark.parametrize("version", [252, 257])
 def test_systemd_finds_nothing_wrong(layout: Layout, version: int, tmp_path: Path) -> None:
@@ -43,8 +42,7 @@ def test_systemd_finds_nothing_wrong(layout: Layout, version: int, tmp_path: Pat
     assert (done.returncode, said) == (0, []), done.stderr
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_agent_is_kept_apart(tmp_path: Path) -> None:
     """`systemd-analyze security` rates the system's unit as well protected."""
     requires("systemd-analyze")

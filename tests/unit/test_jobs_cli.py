@@ -15,8 +15,7 @@ from stream_jobs.cli.jobs import _settings_of
 from stream_jobs.worker.worker_settings import WorkerSettings
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 def test_new_writes_a_job_and_a_test_that_passes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Both files work as they are, and are not written over."""
     assert main(["jobs", "new", "alarms", "--dir", str(tmp_path)]) == 0

@@ -93,6 +93,7 @@ def test_what_a_table_cannot_take_is_refused(here: lake.Lake, rows: dict[str, ob
     assert _rows(here) == [{"a": 1}]
 
 
+@pytest.mark.slow
 def test_a_table_has_a_most_of_columns(here: lake.Lake) -> None:
     """Those it has and the new ones count together."""
     here.commit({"t": pa.table({f"c{i}": [1] for i in range(COLUMNS_MAX - 1)})})

@@ -61,6 +61,7 @@ def test_who_has_read_is_told_instead(here: lake.Lake) -> None:
     assert all_rows(here, "a")[0] == (1, "first")
 
 
+@pytest.mark.slow
 def test_transact_runs_the_block_again(here: lake.Lake) -> None:
     """A read-modify-write that meets another one is right in the end."""
     others = 0
@@ -82,6 +83,7 @@ def test_transact_runs_the_block_again(here: lake.Lake) -> None:
         here.transact(shout, timeout_s=0)
 
 
+@pytest.mark.slow
 def test_tries_are_bounded(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another transaction is first each time: in the end the error says how often."""
     monkeypatch.setattr(committing, "TRIES_MAX", 3)

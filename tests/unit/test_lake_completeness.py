@@ -63,6 +63,7 @@ def test_an_empty_lake_has_no_devices(tmp_path: Path, capsys: pytest.CaptureFixt
     assert capsys.readouterr().out == "no device has landed anything yet\nno transaction yet\n"
 
 
+@pytest.mark.slow
 def test_the_time_received_is_looked_up_in_the_newest_files_only(tmp_path: Path) -> None:
     """A device that is not in them was received before them."""
     here = lake.open(tmp_path, create=True)

@@ -383,6 +383,7 @@ def test_threads_share_a_handle(here: lake.Lake) -> None:
     assert _seqs(here) == sorted(partition * 100 + step for partition in range(8) for step in range(10))
 
 
+@pytest.mark.slow
 def test_logs_stay_short_and_opening_reads_little(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After 130 transactions both logs have checkpoints, old records are gone, and all rows are there."""
     clock = ManualClock()

@@ -221,6 +221,7 @@ def test_old_snapshots_are_forgotten_and_the_last_one_never() -> None:
     assert log_state.removed == {}
 
 
+@pytest.mark.slow
 def test_many_removed_files_are_forgotten_at_once() -> None:
     """A million of them: with time that grows with their square this would end at the time limit."""
     handmade = HandmadeLog(Parameters(snapshots_kept_s=10))

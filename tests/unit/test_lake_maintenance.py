@@ -222,6 +222,7 @@ def sorted_rows(table: pa.Table) -> list[dict[str, object]]:
     return sorted(table.to_pylist(), key=repr)
 
 
+@pytest.mark.slow
 def test_merging_keeps_rows_and_sorts_them(here: lake.Lake, tmp_path: Path) -> None:
     """One file a table, sorted by device and time; partial rows of one key are one; nothing is new to a stream."""
     fill(here, FILES_MIN)
@@ -278,6 +279,7 @@ def test_partial_rows_with_nulls_at_their_ends_stay_apart(here: lake.Lake) -> No
     ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_partial_rows_are_folded_in_pieces(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of bounded size, so that memory does not limit a merge: what a reader sees is the same, in the same order."""
     monkeypatch.setattr(rewriting, "FOLD_ROWS", 5)

@@ -68,6 +68,7 @@ def test_queries_over_the_same_share_what_is_made(here: lake.Lake, made: list[st
     assert made == ["duckdb"] * 4
 
 
+@pytest.mark.slow
 def test_a_commit_of_another_process_is_seen_at_once(here: lake.Lake) -> None:
     """Whoever makes it; a pinned snapshot stays as it is, between newer ones too."""
     pinned = here.snapshot()
@@ -139,6 +140,7 @@ def test_an_answer_that_nobody_reads_to_its_end_is_not_followed(here: lake.Lake,
     assert made == ["duckdb"] * 2
 
 
+@pytest.mark.slow
 def test_queries_at_once_have_their_own(here: lake.Lake) -> None:
     """Each its DuckDB with all memory it may have; some are kept."""
     with ThreadPoolExecutor(8) as threads:

@@ -33,6 +33,7 @@ def run(folder: Path, script: str, *command: str) -> subprocess.CompletedProcess
     )
 
 
+@pytest.mark.slow
 def test_files_with_our_names_are_in_nobodys_way(tmp_path: Path) -> None:
     """Nobody imports them, or it is a name that no job needs: then it is the person's."""
     for name in ("edge_agent", "lake", "stream_jobs"):

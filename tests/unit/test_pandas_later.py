@@ -26,6 +26,7 @@ print(pyarrow.array(frame["v"]).null_count, pyarrow.table(frame).column("v").nul
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["import", "to_pandas"])
 def test_pyarrow_knows_pandas_from_its_first_use_on(way):
     """A missing value of a DataFrame is null then, as in any other process."""

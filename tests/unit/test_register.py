@@ -82,6 +82,7 @@ def test_mistakes(devices: Callable[..., tuple[int, str]], arguments: tuple[str,
 
 
 class TestSpreadsheets:
+    @pytest.mark.slow
     def test_there_and_back(self, place: Path, devices: Callable[..., tuple[int, str]], tmp_path: Path) -> None:
         """As a German spreadsheet saves it; a text that begins like a formula stays one."""
         file = tmp_path / "devices.csv"

@@ -126,6 +126,7 @@ def test_rows_of_json_lines(tmp_path: Path) -> None:
     assert set(reasons(file)) == {302, 303}
 
 
+@pytest.mark.slow
 def test_rows_of_parquet(tmp_path: Path) -> None:
     """Times, numbers and text of a Parquet file; positions are rows, also inside a row group."""
     pa = pytest.importorskip("pyarrow")

@@ -66,6 +66,7 @@ def world(tmp_path: Path) -> World:
     return World(tmp_path)
 
 
+@pytest.mark.slow
 def test_the_difference_first_and_then_from_a_day_on(world, capsys) -> None:
     """The running job goes on with the new memory."""
     command = ["jobs", "rerun", str(world.file), "--dir", str(world.folder), "--from", "2026-01-02"]
@@ -77,6 +78,7 @@ def test_the_difference_first_and_then_from_a_day_on(world, capsys) -> None:
     assert world.column() == [1, 20, 30, 40]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("since", "first"), [(None, 10), (FIRST + timedelta(1), 1)])
 def test_rows_that_come_meanwhile(world, since, first) -> None:
     """Count once, also those of a new device."""
@@ -107,6 +109,7 @@ def test_it_goes_on_where_it_was_ended(world, monkeypatch) -> None:
     assert (world.past().rows, world.past(version="2").rows) == (3, 0)
 
 
+@pytest.mark.slow
 def test_results_of_deleted_rows_stay(world) -> None:
     """When a late row takes its key back to the beginning, and in a rerun."""
     with lake.open(world.folder) as here, here.transaction() as change:

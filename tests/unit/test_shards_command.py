@@ -163,6 +163,7 @@ def test_somebody_else_was_faster(log: Log, capsys: pytest.CaptureFixture[str]) 
     assert log.all_tables()[-1] == log.race
 
 
+@pytest.mark.slow
 def test_several_pending_tables_are_gone_through_in_order(log: Log) -> None:
     """A log of many tables is moved through all of them, one handover at a time."""
     table = first_table(PARTITIONS)

@@ -385,6 +385,7 @@ class TestOverflow:
         assert (spool.bytes, written.stat().st_size) == before, "it is tried again four times a second"
         spool.close()
 
+    @pytest.mark.slow
     def test_skip_records_are_bounded(self, tmp_path: Path) -> None:
         """Dropping for ever does not fill the spool with skip records: the oldest lose their lists and are joined."""
         spool = open_spool(tmp_path, settings=SpoolSettings(bytes_max=9000, policy="drop-oldest", compress=False))

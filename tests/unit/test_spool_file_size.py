@@ -13,6 +13,7 @@ from edgewater.errors import StopError
 from tests.kit.spooled import accepted, batch, open_spool
 
 
+@pytest.mark.slow
 def test_the_file_shrinks_in_slices(tmp_path: Path) -> None:
     """What an outage has filled is given back; some room stays for the batches to come."""
     spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))

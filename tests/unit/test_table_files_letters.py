@@ -176,8 +176,7 @@ def outcome(path, names, page):
     return "asked" if fits else f"{' '.join(names)} in {page}: asked whether {answers}"
 
 
-@pytest.mark.story
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("language", WORDS)
 def test_letters_are_read_right_or_asked_about(tmp_path, language):
     """Drawn by seed, one name beyond ASCII or three; the languages of most users are never asked about in cp1252."""

@@ -239,6 +239,7 @@ def test_a_revoked_partition_gives_up_waiting() -> None:
     assert world.lake.identities() == expected_rows(made)
 
 
+@pytest.mark.slow
 def test_applying_that_fails_is_repeated() -> None:
     """A decided transaction becomes visible when the lake can again, though nothing new comes."""
     world = World()
@@ -256,6 +257,7 @@ def test_applying_that_fails_is_repeated() -> None:
     assert world.reports[-1]["waiting_for"] == ""
 
 
+@pytest.mark.slow
 def test_an_assignment_waits_for_the_log_and_then_gives_up() -> None:
     """A log that does not answer is asked again; after lake_timeout_s the worker ends, saying what to look at."""
     world = World(lake_timeout_s=DEADLINE_S)

@@ -90,6 +90,7 @@ def test_given_up() -> None:
         repeated(action, lambda: True, woken, lambda _: None)
 
 
+@pytest.mark.slow
 def test_a_large_state_is_kept_as_what_changed(tmp_path: Path) -> None:
     """Of 2,000 devices, 60 are heard between two transactions: that costs little, and whoever takes the partition up
     has all of them; now and then the whole is written anew."""

@@ -3,8 +3,8 @@
 What it keeps to is held against the real library by `test_delta_table.py`: a handle stays at the version that it
 loaded, its own commits included, until it is told to update; a commit is refused when since that version somebody
 committed with the same application, changed the columns or properties, or removed a file that it removes too; the rest
-is committed on top; the application's number itself is not looked at; an empty file is a version without changes, unless
-it is the first; a version that is missing in between makes the table unreadable, but for older versions.
+is committed on top; the application's number itself is not looked at; an empty file is a version without changes,
+unless it is the first; a version that is missing in between makes the table unreadable, but for older versions.
 """
 
 from __future__ import annotations
