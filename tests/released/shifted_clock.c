@@ -1,5 +1,6 @@
 /* Shift the wall clock of a process and its children by CLOCK_SHIFT_S seconds. Load it with LD_PRELOAD.
  *
+ * File times are not shifted, so use it for the past only: a lake refuses writers whose clock is ahead of its files.
  * libfaketime does the same, but its packaged versions make time.sleep() fail in Python 3.11 and newer.
  */
 #define _GNU_SOURCE

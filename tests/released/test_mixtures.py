@@ -44,7 +44,9 @@ def _parts(chain: Chain) -> dict[str, Product]:
 def _mixed(directory: Path, old: Path, released: Sequence[str], others: Sequence[str] = ()) -> Iterator[Chain]:
     """A chain whose parts in `released` (by the beginnings of their names) are of the release, all others of today."""
     with embedded_services(directory) as services:
-        chain = Chain(services, directory, DEVICES, others=others)
+        # Most of the time goes into waiting for the group to give up a killed member.
+        options = {"bridge": ("--session-timeout-s", "3")}
+        chain = Chain(services, directory, DEVICES, others=others, options=options)
         for name, part in _parts(chain).items():
             run_by(part, old if name.startswith(tuple(released)) else None)
         try:
