@@ -69,7 +69,7 @@ test: $(STAMP)  ## the quick tests, with fixed seeds; needs only Python and take
 	@EDGEWATER_REQUIRE=embedded $(PYTEST) -n 3 -m "not (slow or long or real)" $(ARGUMENTS) $(QUICK_FOLDERS)
 
 test-stories: $(STAMP)  ## one story for each feature, on real Mosquitto, Kafka, S3, PostgreSQL and Chromium; and the slow tests
-	@$(BIN)/python -m tests.kit.prepare_kafka
+	@$(BIN)/python -m tools.prepare_kafka
 	@$(PYTEST) -n 3 -x -m "story or slow" $(ARGUMENTS) tests
 
 test-crash-points: $(STAMP)  ## kill -9 at the core crash points, from the spool to the lake
@@ -79,7 +79,7 @@ test-released: $(STAMP)  ## the data and processes of earlier releases, where `m
 	@$(PYTEST) -n 2 -x -m "long or real" $(ARGUMENTS) tests/released
 
 test-all: $(STAMP)  ## every suite, with a new seed (or SEED=s); needs the programs that .ci/install installs
-	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tests.kit.suites
+	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tools.run_suites
 
 chaos: $(STAMP)  ## random faults for MINUTES=n with SEED=s on SERVICES=embedded or real, held against the ledgers
 	@$(BIN)/python -m tests.faults.story --minutes "$(MINUTES)" --services "$(SERVICES)" $(if $(SEED),--seed "$(SEED)")
@@ -103,21 +103,21 @@ imports: $(STAMP)  ## import rules between the rooms
 	@$(BIN)/python -m pytest -q tests/house/test_imports.py
 
 audit: $(STAMP)  ## the lock, its licences and known vulnerabilities; REQUIRE=1 fails when nobody answers for those
-	@$(BIN)/python -m tests.kit.supply audit $(if $(REQUIRE),--require)
+	@$(BIN)/python -m tools.supply_chain audit $(if $(REQUIRE),--require)
 
 build: $(STAMP)  ## wheel, source distribution, bills of materials and licences in dist/
 	@rm -rf dist
 	@$(BIN)/python -m build --no-isolation --outdir dist .
-	@$(BIN)/python -m tests.kit.supply bill dist
+	@$(BIN)/python -m tools.supply_chain bill dist
 
 light-install: $(STAMP)  ## the wheel alone on a device: size, memory, no cloud library
-	@$(BIN)/python -m tests.house.light_install
+	@$(BIN)/python -m tools.light_install
 
 bench: $(STAMP)  ## the figures of the documentation, in about 14 minutes; see benchmarks/
 	@for name in $(BENCHMARKS); do echo "== $$name"; $(BIN)/python "benchmarks/$$name.py" || exit 1; done
 
 reference: $(STAMP)  ## docs/reference/ anew, after a change of settings, commands or columns
-	@$(BIN)/python -m tests.kit.reference
+	@$(BIN)/python -m tools.reference
 
 simulate: $(STAMP)  ## SEEDS=n seeds of the whole flow from SEED=s on, in one process; see docs/internals/tests.md
 	@$(BIN)/python -m tests.simulation.flow --seeds $(SEEDS) --first $(or $(SEED),0)

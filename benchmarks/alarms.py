@@ -34,10 +34,10 @@ import numpy as np
 import pyarrow as pa
 
 from benchmarks.measure import median, row
-from deploy.alarms.alarm_table import ALARMS
-from deploy.alarms.process import AlarmProcess
+from edgewater_server.alarms.service import AlarmProcess
+from edgewater_server.alarms.table import ALARMS
 from lake.commits import open_commits
-from lake.register import change, registered
+from lake.devices.registry import change, registered
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 

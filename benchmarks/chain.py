@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 
 import lake
-from deploy.kafka.jars import missing_parts
 from edgewater.errors import EdgewaterError
+from edgewater_server.kafka.jars import missing_parts
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.processes import Product, edgewater
 from tests.kit.required import mosquitto_binary

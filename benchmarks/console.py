@@ -38,7 +38,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.fleet import INTERVAL_S, OLD, OLD_NAMES, START_S, Fleet, make_fleet
 from benchmarks.measure import median, percentile, row, usage
-from edgewater.status import StatusFile, read_status
+from edgewater.system.status_file import StatusFile, read_status
 from tests.kit.browser import Browser, chromium
 from tests.kit.wait import until
 

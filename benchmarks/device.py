@@ -24,8 +24,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import descendants, usage
-from deploy.stack.stack import Stack
 from edgewater.protocol import columns, wire
+from edgewater_server.stack.stack import Stack
 
 _EPOCH = 911_234_005_414_707_205
 _FUNCTION = '''

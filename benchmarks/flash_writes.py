@@ -28,17 +28,17 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import row
-from edge_agent.functions.returned_rows import encoded
+from edge_agent.functions.readings_collector import encoded
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
-from edge_agent.uplink.intake import Submitted
-from edge_agent.uplink.mqtt import Connected, Received
+from edge_agent.uplink.mqtt_connection import Connected, Received
 from edge_agent.uplink.reconnect import Reconnect
+from edge_agent.uplink.send_window import Uplink, UplinkSettings
 from edge_agent.uplink.sender import Sender
-from edge_agent.uplink.uplink import Uplink, UplinkSettings
-from edgewater.clock import ManualClock
+from edge_agent.uplink.spool_writer import Submitted
 from edgewater.protocol import acknowledgements, topics
-from edgewater.protocol.balancing import parse_endpoints
+from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.wire import decode_header
+from edgewater.system.clock import ManualClock
 from tests.kit.played_connection import PlayedConnection
 
 FUNCTIONS = 5

@@ -33,11 +33,11 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import descendants, usage
-from edge_agent.functions import process_frames as frames
-from edge_agent.functions.process import ROOT, Start, start_process
+from edge_agent.functions import ipc_messages as frames
+from edge_agent.functions.fork_server_client import WarmParent
+from edge_agent.functions.process_handle import ROOT, Start, start_process
 from edge_agent.functions.supervisor import Source, Supervisor, Token
-from edge_agent.functions.warm import WarmParent
-from edgewater.clock import SystemClock
+from edgewater.system.clock import SystemClock
 
 _TANK = "from edge_agent import every\n@every({interval})\ndef tank():\n    return {{'level': 1.0, 'flow': 2.0}}\n"
 _HELLO = ROOT / "examples" / "hello_flask.py"

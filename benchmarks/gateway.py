@@ -19,7 +19,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import percentile, row
-from edgewater.protocol.balancing import CALL_STRATEGIES
+from edgewater.protocol.load_balancing import CALL_STRATEGIES
 from tests.kit.called_fleet import Answer, Caller, fleet, gateway, port_of
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.processes import ROOT, Product, edgewater

@@ -31,11 +31,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import median, row
 from edgewater import Job
-from edgewater.clock import ManualClock, SystemClock
-from edgewater.status import read_status
+from edgewater.system.clock import ManualClock, SystemClock
+from edgewater.system.status_file import read_status
 from lake.commits import open_commits
-from stream_jobs.following.follower import Follower
-from stream_jobs.following.stored_windows import SPAN_ROWS
+from stream_jobs.stateful.materialized_windows import SPAN_ROWS
+from stream_jobs.stateful.runner import Follower
 from tests.kit.running_stack import Running
 from tests.kit.wait import until
 

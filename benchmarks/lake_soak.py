@@ -38,14 +38,14 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.measure import median, percentile, row
-from edgewater.clock import SystemClock
+from edgewater.system.clock import SystemClock
 from lake import commits
 from lake.commits import open_commits
-from lake.maintenance import deleting
+from lake.maintenance import file_deletion
 from lake.stores.storage import DirectoryStorage
 from lake.tables import delta
 from lake.tables.aggregate import partials_from
-from lake.transaction.log_state import Parameters
+from lake.transaction_log.log_state import Parameters
 from stream_jobs.worker.maintenance_thread import UpkeepThread
 
 DEVICES = 10
@@ -246,7 +246,7 @@ def live_faster(kept_s: int) -> None:
     fixed = partial(Parameters, snapshots_kept_s=kept_s)
     commits.Parameters = lambda *known: Parameters(*known) if known else fixed()  # type: ignore[misc, assignment]
     delta._LOG_KEPT_BEYOND_SNAPSHOTS_S = max(1, kept_s // 6)  # noqa: SLF001 - see above
-    deleting.INTERVAL_S = kept_s / 6
+    file_deletion.INTERVAL_S = kept_s / 6
 
 
 def main() -> None:

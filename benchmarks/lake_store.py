@@ -31,8 +31,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.measure import percentile, row
-from lake.stores.address import StoreAddress
 from lake.stores.object_store import ObjectStorage
+from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from
 from tests.kit.fault_proxy import FaultProxy, Faults
 from tests.kit.lake_rows import readings

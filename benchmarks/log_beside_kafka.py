@@ -32,7 +32,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import Meter, group_usage, median, percentile, row
-from deploy.kafka.jars import missing_parts
+from edgewater_server.kafka.jars import missing_parts
 from tests.kit.services import EmbeddedLog, Kafka
 
 SMALL, LARGE = 100, 64 * 1024

@@ -24,13 +24,13 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from edgewater.clock import SystemClock
-from stream_jobs.log.durability import Durability
-from stream_jobs.log.log_settings import LogSettings
-from stream_jobs.log.maintenance import Upkeep
-from stream_jobs.log.store import Store
+from edgewater.system.clock import SystemClock
+from edgewater_server.log_server.group_commit import Durability
+from edgewater_server.log_server.maintenance import Upkeep
+from edgewater_server.log_server.settings import LogSettings
+from edgewater_server.log_server.store import Store
 from tests.kit.services import EmbeddedLog
-from tests.unit.log_records import make_batch
+from tests.unit.edgewater_server.log_server.log_records import make_batch
 
 ROUND_BYTES = 32 * 1024 * 1024
 

@@ -38,11 +38,11 @@ from benchmarks.mqtt_broker import Client, packet, text
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_columns
-from stream_jobs.bridge.restore import header_of
+from stream_jobs.checkpoints.restore import header_of
 from stream_jobs.jobs.arrow_columns import arrow_table, batch_of
 from stream_jobs.kafka_client import LogClient
-from stream_jobs.sources.declared import load_mappings
-from stream_jobs.sources.decode import Decoder
+from stream_jobs.mappings.config import load_mappings
+from stream_jobs.mappings.decode import Decoder
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.processes import Product, edgewater
 from tests.kit.required import mosquitto_binary

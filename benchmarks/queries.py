@@ -30,7 +30,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.fleet import INTERVAL_S, START_S, Fleet, make_fleet
 from benchmarks.measure import median, row
-from lake.pandas_later import pandas_later
+from lake.lazy_imports.deferred_pandas import pandas_later
 
 DEVICES = 1000
 DAYS_BEFORE = 70

@@ -34,7 +34,7 @@ from edgewater.protocol.columns import dictionary, floats, timestamps
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic
 from edgewater.protocol.wire import encode_batch, encode_columns
-from stream_jobs.bridge.mqtt_packets import Packets, Publish
+from stream_jobs.mqtt_client.packets import Packets, Publish
 
 __all__ = ["ROWS", "Device", "device_name", "value_of"]
 

@@ -1,4 +1,4 @@
-"""Reading files of readings: `edgewater.table_files` beside DuckDB's read_csv on the same CSV.
+"""Reading files of readings: `edgewater.file_formats` beside DuckDB's read_csv on the same CSV.
 
     python benchmarks/table_files.py
     python benchmarks/table_files.py --quick
@@ -26,7 +26,7 @@ import duckdb
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import median, row
-from edgewater.table_files import Plan, plan_of
+from edgewater.file_formats import Plan, plan_of
 
 START = datetime(2024, 3, 13)  # noqa: DTZ001 - the file says no zone
 VALUES = ("temperature", "humidity", "power")

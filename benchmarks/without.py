@@ -1,7 +1,7 @@
 """A process of the product with parts of its guarantee taken out: what `guarantee.py` measures the others against.
 
     python benchmarks/without.py sync,acknowledged seq,transaction -c IGNORED agent run ...
-    python benchmarks/without.py sync -m stream_jobs.log ...
+    python benchmarks/without.py sync -m edgewater_server.log_server ...
 
     sync          nothing waits for the disk: no fsync, SQLite's `synchronous` is off
     acknowledged seq     the agent frees its spool on the broker's PUBACK, the bridge tells nobody what is durable
@@ -41,7 +41,7 @@ def take_out_sync() -> None:
 
 def take_out_acknowledgement() -> None:
     """In the agent and in the bridge."""
-    from edge_agent.uplink.mqtt import Connection, RoomAgain
+    from edge_agent.uplink.mqtt_connection import Connection, RoomAgain
     from edge_agent.uplink.sender import Sender
 
     publish, settle, acknowledged, turn = Connection.publish, Connection._settle, Connection._on_publish, Sender.turn
@@ -99,8 +99,8 @@ def take_out_acknowledgement_of_the_bridge() -> None:
 
 def take_out_transaction() -> None:
     """In the worker: files as before; then an append to each table's Delta log, by deltalake, when the step applies."""
-    from lake import layout
     from lake.commits import Commits
+    from lake.stores import paths
     from lake.tables.delta import DeltaLog
 
     numbers = iter(range(1, 1 << 62))
@@ -118,7 +118,7 @@ def take_out_transaction() -> None:
             last, decision = waiting.popleft()
             for name, change in decision.changes.items():
                 if change.schema:
-                    log = DeltaLog(self._storage, layout.table_folder(name), self.lake_id, 3600)
+                    log = DeltaLog(self._storage, paths.table_folder(name), self.lake_id, 3600)
                     log.start_from(-1)
                     tables[name] = change.schema, log
                 columns, log = tables[name]
@@ -129,7 +129,7 @@ def take_out_transaction() -> None:
         from lake.tables.staging import stage
 
         known = {name: columns for name, (columns, _) in tables.items()}
-        return stage(self._storage, layout.new_staging(0), known, appends, links, named.get("removals") or {})
+        return stage(self._storage, paths.new_staging(0), known, appends, links, named.get("removals") or {})
 
     Commits.prepare, Commits.commit, Commits.publish = prepare, commit, publish
 

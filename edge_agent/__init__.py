@@ -28,7 +28,7 @@ __all__ = ["FunctionKit", "Message", "Readings", "every", "on_stream", "on_topic
 def __getattr__(name: str) -> Any:
     """The public names, loaded at first use: most processes of the agent need none of them."""
     if name not in __all__:
-        from edgewater.own_packages import no_attribute
+        from edgewater.import_guard import no_attribute
 
         raise no_attribute(__name__, name)
     if name == "FunctionKit":

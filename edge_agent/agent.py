@@ -11,7 +11,8 @@ the files that have changed are loaded again, and the functions of the others go
 A function file is looked at before anything starts; when none of the sources can be loaded the agent ends, since a
 person has to act; when some can, those go on, and the others are tried again.
 
-**Delivery**: see `edge_agent/spool/spool.py` and `edge_agent/uplink/uplink.py`; messages for functions at most once,
+**Delivery**: see `edge_agent/spool/spool.py` and `edge_agent/uplink/send_window.py`; messages for functions at
+most once,
 see `supervisor.py`. Killed at any moment, the agent goes on with the spool as it finds it.
 """
 
@@ -27,32 +28,32 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from edgewater.certificates.identity import client_context
-from edgewater.clock import SystemClock
+from edge_agent.calls.handler import Answering
+from edge_agent.clock.system_clock import Machine
+from edge_agent.enrollment.renewal import IdentityUpkeep
+from edge_agent.functions.fork_server_client import WarmParent
+from edge_agent.functions.ipc_messages import Batch
+from edge_agent.uplink.mqtt_connection import Connection, Event, Take, no_function
+from edge_agent.uplink.send_window import Uplink, UplinkSettings
+from edge_agent.uplink.spool_writer import Submitted
 from edgewater.errors import EdgewaterError, SettingsError, StopError
-from edgewater.last_good import locate
-from edgewater.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.protocol import acknowledgements, topics
-from edgewater.status import StatusFile
+from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
+from edgewater.system.clock import SystemClock
+from edgewater.system.last_good_files import locate
+from edgewater.system.status_file import StatusFile
+from edgewater.tls.identity import client_context
 
-from .agent_settings import PRIORITY_DEFAULT, AgentSettings, checked, device_of
-from .calls.answering import Answering
-from .certificates.renewal import IdentityUpkeep
 from .clock.correction import keeper_for
-from .clock.machine import Machine
 from .functions.http_ports import HttpSettings
 from .functions.loader import check_syntax
-from .functions.process_frames import Batch
 from .functions.supervisor import Source, Supervisor, Token
-from .functions.warm import WarmParent
-from .notify import Notifier
+from .settings import PRIORITY_DEFAULT, AgentSettings, checked, device_of
 from .spool.spool import NewBatch, Spool, SpoolSettings
 from .stream_names import StreamNames
-from .uplink.intake import Submitted
-from .uplink.mqtt import Connection, Event, Take, no_function
+from .systemd_notify import Notifier
 from .uplink.reconnect import Reconnect
 from .uplink.sender import Sender
-from .uplink.uplink import Uplink, UplinkSettings
 
 __all__ = ["Agent"]
 
@@ -314,5 +315,5 @@ class Connector:
 
 def _as_stop(failure: BaseException) -> BaseException:
     """What the process ends with: status 1 where a person has to act, 70 for a fault of Edgewater
-    (`edgewater/cli/cli_errors.py`)."""
+    (`edgewater/cli/error_messages.py`)."""
     return StopError(str(failure)) if isinstance(failure, EdgewaterError) else failure

@@ -21,10 +21,9 @@ import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
 
+from edge_agent.spool.wal_recovery import last_commit
 from edgewater.errors import EdgewaterError, RetryError, StopError, quoted
-from edgewater.folders import make_folder
-
-from .spool.wal import last_commit
+from edgewater.system.durable_folders import make_folder
 
 __all__ = ["FILE_NAME", "SpoolFile", "read_ledger", "spool_path"]
 

@@ -1,6 +1,7 @@
 """Warn about streams in `stream_priorities` and `@on_stream` that no function of this device writes.
 
-The warnings are those of `edgewater.unmatched_names`. Functions declare their streams, so no row has to arrive first.
+The warnings are those of `edgewater.settings.unmatched_names`. Functions declare their streams, so no row has
+to arrive first.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import asdict
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
-from edgewater.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
+from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
 
 from .functions.api import Declaration
 

@@ -26,15 +26,15 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Self
 
-from edgewater.clock import ManualClock
+from edge_agent.functions.child_main import line_of, place_of, text_of
+from edge_agent.functions.cycle_check import cycle_text
+from edge_agent.functions.invocation import Work
+from edge_agent.functions.ipc_messages import Batch, Deliver, Rows
 from edgewater.errors import RejectError, StopError, quoted
-from edgewater.protocol.row_values import rows_of_body
+from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.system.clock import ManualClock
 
-from .functions.chains import cycle_text
-from .functions.child import line_of, place_of, text_of
-from .functions.function_calls import Work
 from .functions.loader import Declared, load_file, load_module
-from .functions.process_frames import Batch, Deliver, Rows
 from .functions.topic_filter import check_topic, matches
 
 __all__ = ["FunctionKit"]

@@ -18,7 +18,7 @@ __all__ = ["Message", "every", "on_stream", "on_topic", "readings"]
 
 _MODULES = dict.fromkeys(__all__, "edge_agent.functions.api") | {
     "Job": "stream_jobs.jobs.job",
-    "open": "lake.handle",
+    "open": "lake.api",
     "testing": "",
 }
 _EXTRAS = {"Job": "stream", "open": "lake"}
@@ -27,7 +27,7 @@ _EXTRAS = {"Job": "stream", "open": "lake"}
 def __getattr__(name: str) -> object:
     from importlib import import_module
 
-    from .own_packages import load_ours, no_attribute
+    from .import_guard import load_ours, no_attribute
 
     if name not in _MODULES:
         raise no_attribute(__name__, name)

@@ -20,7 +20,7 @@ _MODULES = {"FunctionKit": "edge_agent.testing", "JobKit": "stream_jobs.testing"
 def __getattr__(name: str) -> object:
     from importlib import import_module
 
-    from .own_packages import load_ours
+    from .import_guard import load_ours
 
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -3,7 +3,7 @@
     edgewater up examples/alerts_job.py
     edgewater query "SELECT * FROM alerts"
 
-Its test, which needs no service, is tests/unit/test_examples_alerts_job.py.
+Its test, which needs no service, is tests/unit/examples/test_alerts_job.py.
 """
 
 from __future__ import annotations

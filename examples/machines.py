@@ -3,7 +3,7 @@
     edgewater up examples/press.py examples/machines.py
     edgewater query "SELECT * FROM means"
 
-Its tests, which need no service, are in tests/unit/test_examples_machines.py.
+Its tests, which need no service, are in tests/unit/examples/test_machines.py.
 """
 
 from edgewater import Job

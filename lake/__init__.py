@@ -9,14 +9,14 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from edgewater.own_packages import no_attribute
+from edgewater.import_guard import no_attribute
 
 if TYPE_CHECKING:
-    from lake.changes.committing import ConflictError
-    from lake.changes.transaction import Transaction
-    from lake.handle import Lake, open  # noqa: A004 - read as `lake.open`, as in the standard library
+    from lake.api import Lake, open  # noqa: A004 - read as `lake.open`, as in the standard library
     from lake.query.result import Result
     from lake.snapshot import Snapshot, Table
+    from lake.user_transactions.commit import ConflictError
+    from lake.user_transactions.transaction import Transaction
 
 __all__ = [
     "ConflictError",
@@ -29,13 +29,13 @@ __all__ = [
 ]
 
 _MODULES = {
-    "ConflictError": "changes.committing",
-    "Lake": "handle",
+    "ConflictError": "user_transactions.commit",
+    "Lake": "api",
     "Result": "query.result",
     "Snapshot": "snapshot",
     "Table": "snapshot",
-    "Transaction": "changes.transaction",
-    "open": "handle",
+    "Transaction": "user_transactions.transaction",
+    "open": "api",
 }
 
 

@@ -26,29 +26,29 @@ from typing import TYPE_CHECKING, Self
 import msgspec
 import pyarrow as pa
 
-from edgewater.clock import Clock, SystemClock
 from edgewater.errors import FencedError, RejectError, RetryError, StopError
-from edgewater.protocol.pieces import joined
-from lake import layout
-from lake.moments import parsed_at, pinned
-from lake.progress import Progress, progress_of
+from edgewater.protocol.state_deltas import joined
+from edgewater.system.clock import Clock, SystemClock
 from lake.snapshot import FilesAt, Snapshot, TableAt
-from lake.stores.address import StoreAddress, is_url
+from lake.stores import paths
+from lake.stores.object_store_url import StoreAddress, is_url
 from lake.stores.storage import DirectoryStorage, Storage
 from lake.tables.schema import columns_with, fitted, wider_types
-from lake.transaction.coordinator import PENDING_MAX, AbortedError, Coordinator
-from lake.transaction.log import TransactionLog
-from lake.transaction.log_state import ChainState, LogState, Parameters
-from lake.transaction.records import VERSION, Column, Record, State, seal, unseal
-from lake.transaction.watching import NEAR, REMOTE
+from lake.time_travel import parsed_at, pinned
+from lake.transaction_log.background_publisher import NEAR, REMOTE
+from lake.transaction_log.coordinator import PENDING_MAX, AbortedError, Coordinator
+from lake.transaction_log.log import TransactionLog
+from lake.transaction_log.log_state import ChainState, LogState, Parameters
+from lake.transaction_log.progress import Progress, progress_of
+from lake.transaction_log.records import VERSION, Column, Record, State, seal, unseal
 
 if TYPE_CHECKING:
-    from lake.copying import Pinned
-    from lake.doctor.findings import Examination
-    from lake.held_rows import Held, HeldRows
-    from lake.maintenance.work import Maintenance
+    from lake.backup import Pinned
+    from lake.doctor.log_checks import Examination
+    from lake.maintenance.scheduler import Maintenance
     from lake.tables.delta import DeltaLog
     from lake.tables.staging import Link, Prepared, Removal
+    from lake.uncommitted_rows import Held, HeldRows
 
 __all__ = ["ChainHead", "Commits", "open_commits", "storage_of"]
 
@@ -70,7 +70,7 @@ class _Identity(msgspec.Struct, frozen=True):
 @dataclass(frozen=True, slots=True)
 class ChainHead:
     """Where a (job, partition) stands: its last transaction (0: none yet), and what the last link left (see `Link`).
-    `state` has what changed since a whole one was kept behind that (`edgewater.protocol.pieces`)."""
+    `state` has what changed since a whole one was kept behind that (`edgewater.protocol.state_deltas`)."""
 
     transaction: int
     offset: int
@@ -86,15 +86,15 @@ def open_commits(path: str | os.PathLike[str], create: bool = False, *, clock: C
     storage = storage_of(place if is_url(place) else _found(Path(path)))
     if create:
         _create(storage, clock)
-    content = storage.read(layout.IDENTITY)
+    content = storage.read(paths.IDENTITY)
     if content is None:
         raise StopError(
-            f"there is no lake in {place} (no {layout.IDENTITY}); `edgewater worker run --lake {place}` makes one"
+            f"there is no lake in {place} (no {paths.IDENTITY}); `edgewater worker run --lake {place}` makes one"
             if is_url(place)
             else f"there is no lake in {place} ({_missing(Path(path))}); "
             f"`edgewater up --dir {shlex.quote(place)}` starts one there, --dir names another place"
         )
-    identity = unseal(content, _IDENTITY_FORMAT, _Identity, layout.IDENTITY)
+    identity = unseal(content, _IDENTITY_FORMAT, _Identity, paths.IDENTITY)
     parameters = Parameters(identity.staging_expires_after, identity.snapshots_kept_s)
     return Commits(storage, identity.lake_id, parameters, clock)
 
@@ -117,7 +117,7 @@ def _object_storage(url: str) -> Storage:
 def _found(path: Path) -> Path:
     """`path`, or its folder `lake` when that is the lake."""
     below = path / _FOLDER
-    return below if not (path / layout.IDENTITY).exists() and (below / layout.IDENTITY).exists() else path
+    return below if not (path / paths.IDENTITY).exists() and (below / paths.IDENTITY).exists() else path
 
 
 def _missing(path: Path) -> str:
@@ -125,23 +125,23 @@ def _missing(path: Path) -> str:
         return "it does not exist"
     if not path.is_dir():
         return "it is no directory"
-    return f"it has neither {layout.IDENTITY} nor {_FOLDER}/{layout.IDENTITY}"
+    return f"it has neither {paths.IDENTITY} nor {_FOLDER}/{paths.IDENTITY}"
 
 
 def _create(storage: Storage, clock: Clock) -> None:
-    if storage.read(layout.IDENTITY) is not None:
+    if storage.read(paths.IDENTITY) is not None:
         return
     storage.make_folders()
     parameters = Parameters()
     identity = _Identity(
         _IDENTITY_FORMAT,
         VERSION,
-        layout.new_id(),
+        paths.new_id(),
         clock.time_us(),
         parameters.staging_expires_after,
         parameters.snapshots_kept_s,
     )
-    storage.create(layout.IDENTITY, seal(identity), "lake.create")
+    storage.create(paths.IDENTITY, seal(identity), "lake.create")
 
 
 class Commits:
@@ -151,13 +151,13 @@ class Commits:
         self.lake_id = lake_id
         self.location = storage.location("")
         self._storage = storage
-        holder = layout.new_id()
+        holder = paths.new_id()
         log = TransactionLog(storage, parameters, clock, f"{socket.gethostname()} {os.getpid()} {holder[:8]}")
 
         def table(name: str) -> DeltaLog:
             from lake.tables.delta import DeltaLog  # what only reads a lake has no need of deltalake
 
-            return DeltaLog(storage, layout.table_folder(name), lake_id, parameters.snapshots_kept_s)
+            return DeltaLog(storage, paths.table_folder(name), lake_id, parameters.snapshots_kept_s)
 
         self._clock = clock
         self._newest_files: dict[str, FilesAt] = {}
@@ -201,8 +201,8 @@ class Commits:
 
     def pinned(self) -> Pinned:
         """The lake as it is now, to be copied."""
-        from lake.changes.committing import settled
-        from lake.copying import Pinned
+        from lake.backup import Pinned
+        from lake.user_transactions.commit import settled
 
         settled(self)
         self.close()  # or the copy would have us for its leader
@@ -228,7 +228,7 @@ class Commits:
     def _check_widening(self, table: str, wider: Mapping[str, str]) -> None:
         """See `changes.schema_evolution`. What is refused is asked again for each batch, so the answer is kept until
         the table changes."""
-        from lake.changes.schema_evolution import check_widening
+        from lake.user_transactions.schema_evolution import check_widening
 
         snapshot = self.snapshot(held=False)
         asked = table, snapshot.versions.get(table), tuple(wider.items())
@@ -267,15 +267,15 @@ class Commits:
                 )
             changed = [(link.job, link.partition) for link in links if link.is_change]
             states = {key: log_state.chains[key].state for key in changed}
-            return layout.new_staging(log_state.number), _columns_by_table(log_state), states
+            return paths.new_staging(log_state.number), _columns_by_table(log_state), states
 
         staging, known, states = self._coordinator.view(ready)
         removed = dict(removals or {})
         wider = _wider(known, appends)
         if not wider:
             return stage(self._storage, staging, known, appends, links, removed, states)
-        from lake.changes.evolved_tables import Widened, live_tables
-        from lake.changes.schema_evolution import check_widening
+        from lake.user_transactions.schema_evolution import check_widening
+        from lake.user_transactions.table_migration import Widened, live_tables
 
         self.publish()
         snapshot = self.snapshot(held=False)
@@ -360,8 +360,8 @@ class Commits:
         handle before (see `held_rows`). False: not these; commit them now.
 
         FencedError: as `commit`. RetryError: storage."""
-        from lake.held_rows import HELD_BYTES_MAX
         from lake.tables.staging import checked, is_new_schema
+        from lake.uncommitted_rows import HELD_BYTES_MAX
 
         def moment(log_state: LogState) -> tuple[dict[str, tuple[Column, ...]], set[str], list[int], int]:
             chains = [log_state.chains.get((link.job, link.partition)) for link in links]
@@ -387,7 +387,7 @@ class Commits:
     def settle(self, chains: Collection[tuple[str, int]] | None = None) -> int:
         """Commit what anybody holds, or only what moves on one of the (job, partition) in `chains`; the last
         transaction that this made, 0 for none. RetryError."""
-        names = self._storage.list(layout.HELD)
+        names = self._storage.list(paths.HELD)
         if not names:
             return 0
         number = 0
@@ -404,7 +404,7 @@ class Commits:
 
     def _held(self) -> HeldRows:
         if self._held_rows is None:
-            from lake.held_rows import HeldRows
+            from lake.uncommitted_rows import HeldRows
 
             self._held_rows = HeldRows(self._storage, self._holder)
         return self._held_rows
@@ -419,7 +419,7 @@ class Commits:
         now_us = self._clock.time_us()
         wanted = parsed_at(at, now_us) if isinstance(at, str) else at
         # Before the log: what is held takes the place of what was published then.
-        names = self._storage.list(layout.HELD) if held and at is None else []
+        names = self._storage.list(paths.HELD) if held and at is None else []
         others = self._held().read(names) if names else []
 
         def found(log_state: LogState) -> tuple[int, dict[str, TableAt], list[Held]]:
@@ -431,16 +431,16 @@ class Commits:
     def maintenance(self, retention_s: Mapping[str, int] | None = None) -> Maintenance:
         """What merges and deletes this lake's files, a step at a time, for one thread. Rows of the tables named in
         `retention_s` are taken out when they are older than so many seconds."""
-        from lake.maintenance.work import Maintenance, Policy
+        from lake.maintenance.scheduler import Maintenance, Policy
 
         return Maintenance(self._storage, self._coordinator, self._clock, Policy(retention_s=retention_s or {}))
 
     def examine(self, *, mend: bool = False, deep: bool = False, patience_s: float | None = None) -> Examination:
         """What is wrong with the lake; see `lake.doctor`. Transactions that wait to be visible get `patience_s`."""
-        from lake.doctor import findings
+        from lake.doctor import log_checks
 
-        patience_s = findings.PATIENCE_S if patience_s is None else patience_s
-        return findings.examine(
+        patience_s = log_checks.PATIENCE_S if patience_s is None else patience_s
+        return log_checks.examine(
             self._storage, self._coordinator, self._clock, deep=deep, mend=mend, patience_s=patience_s
         )
 

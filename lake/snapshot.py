@@ -17,19 +17,19 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
-import lake.compute as pc
+import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quoted
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
-from lake import layout
+from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.schema import KNOWN_TABLES, arrow_schema, defined_columns, known_columns
-from lake.transaction.records import Column
+from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
-    from lake.held_rows import Held
     from lake.query.engine import Answer, Relation
     from lake.query.result import Result
-    from lake.query.saved import SavedQuery
+    from lake.query.saved_queries import SavedQuery
+    from lake.uncommitted_rows import Held
 
 __all__ = ["FilesAt", "Snapshot", "Table", "TableAt", "moment", "sort_newest_first"]
 
@@ -136,7 +136,7 @@ class Snapshot:
         if not self._held:
             return None
         if table not in self._held_rows:
-            from lake.held_rows import rows_of
+            from lake.uncommitted_rows import rows_of
 
             self._held_rows[table] = rows_of(self._held, table, self.columns(table))
         return self._held_rows[table]
@@ -198,7 +198,7 @@ class Snapshot:
         at = self._files_at(JOB_TABLES)
         if at.saved is None:
             from lake.query.engine import run
-            from lake.query.saved import saved_in
+            from lake.query.saved_queries import saved_in
 
             rows = run([self._relation(JOB_TABLES, self._places(JOB_TABLES))], f"FROM {JOB_TABLES}").arrow()
             at.saved = saved_in(rows)
@@ -208,7 +208,7 @@ class Snapshot:
         relations = {}
         saved: list[SavedQuery] = []
         if found := self.saved:
-            from lake.query.saved import wanted_by
+            from lake.query.saved_queries import wanted_by
 
             saved = wanted_by(sql, found)
         text = "\n".join([sql, *(each.query for each in saved)]).lower().replace("mean_of", "mean_of readings_1m")
@@ -225,7 +225,7 @@ class Snapshot:
             relations[READINGS] = replace(relations[READINGS], names=lambda: self._names(READINGS))
         registered = []
         if register:
-            from lake.register import views_over
+            from lake.devices.registry import views_over
 
             registered = views_over(self)
         return [*relations.values(), *registered, *(self._asked(each) for each in saved)]
@@ -249,7 +249,7 @@ class Snapshot:
 
     def _wide(self) -> Relation:
         from lake.query.engine import Relation
-        from lake.query.wide import wide_columns, wide_sql
+        from lake.query.wide_view import wide_columns, wide_sql
 
         shown = wide_columns(self._names(READINGS), self._names(READINGS_TEXT))
         columns = [Column("device", "string"), Column("ts", "timestamp")]
@@ -311,7 +311,7 @@ class Snapshot:
             if names is None:
                 found.places = self._locations(table, self._file_list(table))
             else:
-                found.places = [self._location(table, name) for name in layout.newest_first(names)]
+                found.places = [self._location(table, name) for name in paths.newest_first(names)]
         return found.places
 
     def _file_list(self, table: str) -> pa.Table:
@@ -319,8 +319,8 @@ class Snapshot:
         if found.listed is None:
             from lake.tables.delta import files_at  # most queries do without deltalake, which takes long to load
 
-            listed = files_at(self._storage, layout.table_folder(table), found.version)
-            names = pa.array(layout.newest_first(listed["path"].to_pylist()), pa.string())
+            listed = files_at(self._storage, paths.table_folder(table), found.version)
+            names = pa.array(paths.newest_first(listed["path"].to_pylist()), pa.string())
             found.listed = listed.take(pc.index_in(names, listed["path"]))
         return found.listed
 
@@ -342,7 +342,7 @@ class Snapshot:
         return [self._location(table, name) for name in files["path"].to_pylist()]
 
     def _location(self, table: str, name: str) -> str:
-        return self._storage.location(f"{layout.table_folder(table)}/{name}")
+        return self._storage.location(f"{paths.table_folder(table)}/{name}")
 
 
 class Table:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from edgewater.own_packages import load_ours, no_attribute
+from edgewater.import_guard import load_ours, no_attribute
 
 if TYPE_CHECKING:
     from stream_jobs.jobs.job import Job

@@ -8,7 +8,7 @@ import argparse
 from pathlib import Path
 
 from edgewater.errors import StopError
-from edgewater.status import read_status
+from edgewater.system.status_file import read_status
 
 __all__ = ["BOOTSTRAP_DEFAULT", "add_log_options", "servers_of"]
 

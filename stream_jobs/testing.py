@@ -26,14 +26,13 @@ import pyarrow.compute as pc
 from edgewater.errors import RejectError, quoted
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import KNOWN_TABLES, arrow_schema, columns_of, columns_with, fitted
-from lake.transaction.records import Column
-from stream_jobs.jobs.keyed import table_of
+from lake.transaction_log.records import Column
+from stream_jobs.jobs.append_buffer import joined
+from stream_jobs.jobs.keyed_state import Found, KeyedStep, Memory, table_of
+from stream_jobs.jobs.loader import load_job
 
-from .jobs.appends import joined
 from .jobs.arrow_columns import PROVENANCE, arrow_type
 from .jobs.job import Job, run_steps
-from .jobs.job_file import load_job
-from .jobs.keyed import Found, KeyedStep, Memory
 from .jobs.queries import answers
 
 __all__ = ["DeadLetter", "JobKit"]

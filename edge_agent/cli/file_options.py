@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from edgewater.table_files import Options
+    from edgewater.file_formats import Options
 
 __all__ = ["FILE_OPTIONS", "SEVERAL", "add_file_options", "file_options"]
 
@@ -44,7 +44,7 @@ def add_file_options(group: argparse._ActionsContainer, names: Iterable[str]) ->
 
 def file_options(arguments: argparse.Namespace, names: Iterable[str] | None = None) -> Options:
     """What a command line says of a file; only these options of it."""
-    from edgewater.table_files import Options
+    from edgewater.file_formats import Options
 
     wanted = Options.__struct_fields__ if names is None else [name.replace("-", "_") for name in names]
     given: dict[str, Any] = {}

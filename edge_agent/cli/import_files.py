@@ -12,20 +12,20 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from edge_agent.agent_settings import AgentSettings, checked
 from edge_agent.cli.file_options import FILE_OPTIONS, SEVERAL, add_file_options, file_options
-from edgewater.clock import SystemClock
+from edge_agent.settings import AgentSettings, checked
 from edgewater.errors import RejectError, SettingsError, StopError
-from edgewater.mqtt_url import parse_mqtt_endpoints
+from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.protocol.names import check_device, device_name
-from edgewater.settings import load
-from edgewater.status import read_status
-from edgewater.terminal import escaped, escaped_lines
+from edgewater.settings.loading import load
+from edgewater.system.clock import SystemClock
+from edgewater.system.status_file import read_status
+from edgewater.text.escaping import escaped, escaped_lines
 
 if TYPE_CHECKING:
-    from edge_agent.files.import_run import Importing, Tally
-    from edge_agent.files.import_store import Imported
-    from edgewater.table_files import Options, Plan, Question
+    from edge_agent.file_import.import_run import Importing, Tally
+    from edge_agent.file_import.import_store import Imported
+    from edgewater.file_formats import Options, Plan, Question
 
 __all__ = ["add_import_command", "expired_lines"]
 
@@ -200,7 +200,7 @@ class _Previewing(_Each):
     """`--preview`."""
 
     def one(self, path: Path, at: int) -> None:
-        from edgewater.table_files import Question, plan_of
+        from edgewater.file_formats import Question, plan_of
 
         options = self.answers.options()
         while isinstance(plan := plan_of(path, options), Question):
@@ -220,8 +220,8 @@ class _Previewing(_Each):
 
 def _rows_shown(plan: Plan, path: Path, device: str) -> list[str]:
     """The first rows, as `wide` shows them."""
-    from edgewater.table_files.explaining import time_text
-    from edgewater.text_tables import aligned
+    from edgewater.file_formats.plan_description import time_text
+    from edgewater.text.tables import aligned
 
     rows: list[tuple[str, int, dict[str, str]]] = []
     for batch in plan.rows(path):
@@ -287,7 +287,7 @@ class _Bringing(_Each):
 
     def __init__(self, arguments: argparse.Namespace, count: int) -> None:
         super().__init__(arguments)
-        from edge_agent.files.import_run import Importing
+        from edge_agent.file_import.import_run import Importing
 
         self._count = count
         place = _place(arguments)
@@ -333,8 +333,8 @@ class _Bringing(_Each):
         return status
 
     def one(self, path: Path, at: int) -> None:
-        from edge_agent.files.import_known import Wanted, found_or_planned
-        from edgewater.table_files import Question
+        from edge_agent.file_import.import_history import Wanted, found_or_planned
+        from edgewater.file_formats import Question
 
         options, device = self.answers.options(), self.arguments.device
         while True:

@@ -85,12 +85,12 @@ def _python(chosen: Path | None, system: bool) -> Path:
 
 
 def _install(arguments: argparse.Namespace) -> int:
-    from edge_agent.agent_settings import default_device
-    from edge_agent.certificates.joining import read_line
-    from edge_agent.install.installation import Wanted, check, install_steps
-    from edge_agent.install.layout import system_layout, user_layout
-    from edge_agent.install.program import running_program
+    from edge_agent.enrollment.join import read_line
+    from edge_agent.install.install import Wanted, check, install_steps
+    from edge_agent.install.paths import system_layout, user_layout
+    from edge_agent.install.program_files import running_program
     from edge_agent.install.steps import do_all, systemd_runs
+    from edge_agent.settings import default_device
     from edgewater.errors import SettingsError
 
     if arguments.user and arguments.root is not None:
@@ -146,7 +146,7 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
 
 
 def _upgrade(arguments: argparse.Namespace) -> int:
-    from edge_agent.install.layout import found_layout
+    from edge_agent.install.paths import found_layout
     from edge_agent.install.upgrade import program_to, upgrade
 
     layout = found_layout(arguments.user, arguments.root)
@@ -172,9 +172,9 @@ def _add_uninstall(subcommands: argparse._SubParsersAction[argparse.ArgumentPars
 
 
 def _uninstall(arguments: argparse.Namespace) -> int:
-    from edge_agent.install.layout import found_layout
-    from edge_agent.install.removal import ask, removal_steps, spool_of, start_again, stop, unsent
+    from edge_agent.install.paths import found_layout
     from edge_agent.install.steps import do_all
+    from edge_agent.install.uninstall import ask, removal_steps, spool_of, start_again, stop, unsent
     from edgewater.errors import StopError
 
     layout = found_layout(arguments.user, arguments.root)
@@ -210,10 +210,10 @@ def _add_doctor(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]
 
 
 def _doctor(arguments: argparse.Namespace) -> int:
-    from edge_agent.install.checks import judge
-    from edge_agent.install.examination import examine
-    from edge_agent.install.layout import found_layout
-    from edgewater.findings import shown
+    from edge_agent.install.doctor_checks import judge
+    from edge_agent.install.doctor_probes import examine
+    from edge_agent.install.paths import found_layout
+    from edgewater.text.doctor_findings import shown
 
     findings = list(judge(examine(found_layout(arguments.user, arguments.root))))
     if arguments.json:
@@ -245,7 +245,7 @@ def _add_bundle(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]
 
 def _bundle(arguments: argparse.Namespace) -> int:
     from edge_agent.install.bundle import make_bundle
-    from edge_agent.install.program import running_program
+    from edge_agent.install.program_files import running_program
 
     versions = tuple(part.strip() for part in arguments.python.split(","))
     made = make_bundle(running_program(), arguments.platform, versions, arguments.out)

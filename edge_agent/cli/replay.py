@@ -14,16 +14,16 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from edge_agent.agent_settings import AgentSettings, checked, default_device
 from edge_agent.cli.file_options import add_file_options, file_options
-from edgewater.clock import SystemClock
+from edge_agent.settings import AgentSettings, checked, default_device
 from edgewater.errors import RejectError, SettingsError, StopError, quoted
 from edgewater.protocol.names import check_device
-from edgewater.settings import load
-from edgewater.terminal import escaped
+from edgewater.settings.loading import load
+from edgewater.system.clock import SystemClock
+from edgewater.text.escaping import escaped
 
 if TYPE_CHECKING:
-    from edge_agent.files.run import Replay, ReplayOptions
+    from edge_agent.file_import.replay_run import Replay, ReplayOptions
 
 __all__ = ["add_replay_command"]
 
@@ -114,7 +114,7 @@ def _run(arguments: argparse.Namespace) -> int:
     flags = {"mqtt": arguments.mqtt, "mqtt_version": arguments.mqtt_version}
     settings = load(AgentSettings, "agent", file=arguments.config, flags=flags)
     checked(settings)
-    from edge_agent.files.run import Replay, ReplayOptions
+    from edge_agent.file_import.replay_run import Replay, ReplayOptions
 
     columns = tuple(name.strip() for name in arguments.columns.split(",") if name.strip())
     options = ReplayOptions(

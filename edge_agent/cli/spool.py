@@ -9,10 +9,10 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 
-from edge_agent.agent_settings import AgentSettings
+from edge_agent.settings import AgentSettings
 from edgewater.errors import StopError
-from edgewater.settings import load
-from edgewater.terminal import escaped
+from edgewater.settings.loading import load
+from edgewater.text.escaping import escaped
 
 __all__ = ["add_spool_command"]
 
@@ -45,7 +45,7 @@ def _run(arguments: argparse.Namespace) -> int:
     directory: Path = arguments.dir or load(AgentSettings, "agent", file=arguments.config).dir
     if arguments.dir is None and not directory.exists() and _UP_DIRECTORY.is_dir():
         directory = _UP_DIRECTORY
-    from edge_agent.spool.view import read_spool, spool_folders
+    from edge_agent.spool.inspection import read_spool, spool_folders
 
     folders = spool_folders(directory, _DEPTH) if directory.is_dir() else [directory]
     if not folders:

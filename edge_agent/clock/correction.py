@@ -25,18 +25,18 @@ from typing import Protocol
 
 import msgspec
 
+from edge_agent.clock.sync_check import is_misdated
 from edge_agent.spool.spool import NewBatch, Place, Spool
-from edge_agent.uplink.sessions import is_misdated
-from edgewater.crash import crash_point
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol import columns, wire
+from edgewater.protocol.decode_errors import UNREADABLE
 from edgewater.protocol.names import EPOCH_MAX
 from edgewater.protocol.streams import CLOCK_CORRECTIONS
-from edgewater.unreadable import UNREADABLE
+from edgewater.system.crash_points import crash_point
 
-from .judgement import Evidence, is_set, rests_on_its_service
-from .machine import boot_of
-from .marks import Stretch, corrected, mark_of, marked
+from .sync_check import Evidence, is_set, rests_on_its_service
+from .system_clock import boot_of
+from .unsynced_rows import Stretch, corrected, mark_of, marked
 
 __all__ = ["ClockKeeper", "Clocks", "keeper_for", "release"]
 

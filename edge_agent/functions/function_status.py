@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from .process import FunctionProcess
+from .process_handle import FunctionProcess
 
 __all__ = ["describe_function"]
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError, quoted
-from edgewater.last_good import locate
+from edgewater.system.last_good_files import locate
 
 __all__ = ["BACKLOG_MAX", "HttpPorts", "HttpSettings", "listening_socket", "may_have_app", "url_of"]
 

@@ -8,11 +8,11 @@ import socket
 import threading
 import time
 
-from edgewater.protocol.calls import Call, device_clock_s, failure, too_late
+from edgewater.protocol.call_messages import Call, device_clock_s, failure, too_late
 
-from .process_frames import TEXT_CHARACTERS_MAX, Channel, Failed, Listen, Report, Stop, Stopped
-from .wsgi import THREADS, Service, check_app, require_waitress
-from .wsgi_call import called
+from .http_gateway_call import called
+from .http_server import THREADS, Service, check_app, require_waitress
+from .ipc_messages import TEXT_CHARACTERS_MAX, Channel, Failed, Listen, Report, Stop, Stopped
 
 __all__ = ["HttpRunner"]
 

@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import LimitError, RejectError, StopError
-from edgewater.last_good import compile_source, locate, version_of
 from edgewater.protocol.names import check_function
+from edgewater.system.last_good_files import compile_source, locate, version_of
 
 from .api import Declaration, declaration_of
-from .chains import cycle_text
+from .cycle_check import cycle_text
 
 __all__ = [
     "FILE_BYTES_MAX",

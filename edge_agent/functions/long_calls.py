@@ -14,7 +14,7 @@ import contextlib
 import time
 from collections.abc import Callable
 
-from edgewater.clock import Clock
+from edgewater.system.clock import Clock
 
 __all__ = ["LONG_CALL_S", "LongCallWatcher"]
 

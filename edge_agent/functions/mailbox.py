@@ -16,7 +16,7 @@ from collections.abc import Sequence
 
 from edgewater import limits
 
-from .process_frames import Deliver, Rows
+from .ipc_messages import Deliver, Rows
 from .topic_filter import matches
 
 __all__ = ["MESSAGE_BYTES_MAX", "Mailbox", "Mailboxes"]

@@ -18,10 +18,10 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from .api import Declaration
-from .child import UNANSWERED_MAX
+from .child_main import UNANSWERED_MAX
 from .losses import Losses
 from .mailbox import Mailboxes
-from .process import FunctionProcess, Source
+from .process_handle import FunctionProcess, Source
 
 __all__ = ["RELOAD_TIMEOUT_S", "Reloads"]
 

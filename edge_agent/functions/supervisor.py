@@ -23,18 +23,18 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from edgewater.clock import Clock
 from edgewater.errors import DecodeError, RejectError
-from edgewater.protocol.calls import Reply
+from edgewater.protocol.call_messages import Reply
+from edgewater.system.clock import Clock
 
 from .api import Declaration
-from .chains import cycle_text
+from .cycle_check import cycle_text
 from .function_status import describe_function
 from .http_ports import HttpPorts, HttpSettings
+from .ipc_messages import Batch, Deliver, Failed, FromFunction, Listen, Loaded, Noted, Report, Rows, Stopped
 from .losses import Losses
 from .mailbox import Mailboxes
-from .process import RAN_WELL_S, FunctionProcess, Source, Start, start_process
-from .process_frames import Batch, Deliver, Failed, FromFunction, Listen, Loaded, Noted, Report, Rows, Stopped
+from .process_handle import RAN_WELL_S, FunctionProcess, Source, Start, start_process
 from .reloads import Reloads
 from .topic_filter import check_filter
 

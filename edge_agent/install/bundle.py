@@ -21,7 +21,7 @@ from pathlib import Path
 from edgewater.errors import SettingsError, StopError
 
 from . import open_bundle
-from .program import PARTS, THIS_PYTHON, Program, write_wheel
+from .program_files import PARTS, THIS_PYTHON, Program, write_wheel
 
 __all__ = ["PLATFORMS", "PYTHONS", "make_bundle"]
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.errors import StopError
-from edgewater.folders import make_folder, sync_folder
+from edgewater.system.durable_folders import make_folder, sync_folder
 
 __all__ = [
     "Owner",

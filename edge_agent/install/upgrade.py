@@ -22,9 +22,9 @@ from tempfile import TemporaryDirectory
 from edgewater.errors import SettingsError, StopError
 
 from . import launch, open_bundle
-from .installation import restart_step
-from .layout import Layout
-from .program import THIS_PYTHON, Program, place, running_program, unpacked_program
+from .install import restart_step
+from .paths import Layout
+from .program_files import THIS_PYTHON, Program, place, running_program, unpacked_program
 from .steps import call, systemd_runs
 
 __all__ = ["program_to", "upgrade"]

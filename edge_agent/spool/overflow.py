@@ -15,8 +15,8 @@ from sqlite3 import Connection
 
 from edgewater.errors import LimitError, RetryError
 
-from .epochs import PRIORITIES, Epoch
 from .messages import Change, Messages
+from .sessions import PRIORITIES, Epoch
 
 __all__ = ["POLICIES", "Overflow"]
 

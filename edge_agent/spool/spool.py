@@ -23,19 +23,19 @@ from typing import TypeAlias
 
 from edge_agent.spool_file import SpoolFile, read_ledger
 from edgewater import limits
-from edgewater.clock import Clock
-from edgewater.crash import crash_point
 from edgewater.errors import EdgewaterError, RejectError, RetryError
 from edgewater.protocol import wire
-from edgewater.protocol.cutting import cut_body
+from edgewater.protocol.batch_splitting import cut_body
 from edgewater.protocol.names import check_device
 from edgewater.protocol.wire import Kind, Reason
+from edgewater.system.clock import Clock
+from edgewater.system.crash_points import crash_point
 
-from .epochs import PRIORITIES, Epoch, Epochs
+from .batch_rewriting import Unsent
 from .messages import OVERHEAD_BYTES, Change, Counts, Held, Messages, Stored
+from .metadata import read_properties, write_properties
 from .overflow import Overflow
-from .properties import read_properties, write_properties
-from .unsent import Unsent
+from .sessions import PRIORITIES, Epoch, Epochs
 
 __all__ = ["Held", "NewBatch", "Place", "Spool", "SpoolSettings", "read_ledger"]
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from edge_agent.spool.spool import Spool
 from edgewater.errors import RetryError
 
-from .mqtt import Connection
+from .mqtt_connection import Connection
 
 __all__ = ["MessageSize"]
 

@@ -15,8 +15,8 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from edgewater.backoff import Backoff
-from edgewater.protocol.balancing import Endpoint, balancer
+from edgewater.protocol.load_balancing import Endpoint, balancer
+from edgewater.system.backoff import Backoff
 
 __all__ = ["Reconnect"]
 

@@ -20,22 +20,23 @@ from typing import TypeAlias
 
 from edge_agent.clock.correction import ClockKeeper, release
 from edge_agent.spool.spool import Held, Spool
-from edgewater import limits, tracing
-from edgewater.clock import Clock
-from edgewater.crash import crash_point
+from edgewater import limits
 from edgewater.errors import DecodeError, EdgewaterError, RetryError
 from edgewater.protocol import acknowledgements, topics
+from edgewater.system import tracing
+from edgewater.system.clock import Clock
+from edgewater.system.crash_points import crash_point
 
-from .broker_line import BrokerLine, Connect
-from .intake import Answer, Intake, Submitted
+from .broker_failover import BrokerLine, Connect
+from .health_reports import Reporting
 from .message_size import MessageSize
-from .mqtt import Connected, Connection, Disconnected, Event, Received, RoomAgain, SubscriptionAnswered
+from .mqtt_connection import Connected, Connection, Disconnected, Event, Received, RoomAgain, SubscriptionAnswered
 from .problems import Problems
 from .reconnect import Reconnect
-from .reporting import Reporting
-from .sessions import Renewal
-from .trimming import Trimming
-from .uplink import Read, Uplink
+from .send_window import Read, Uplink
+from .session_rotation import Renewal
+from .spool_trimming import Trimming
+from .spool_writer import Answer, Intake, Submitted
 
 __all__ = ["Sender", "SenderStatus", "Subscribed"]
 

@@ -16,8 +16,8 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from .cli_errors import explained
-from .cli_parser import Parser
+from .error_messages import explained
+from .parser import Parser
 
 __all__ = ["SHELLS", "Command", "add_completion_command", "commands", "script"]
 
@@ -74,8 +74,8 @@ def _run(arguments: argparse.Namespace) -> int:
 
 def commands() -> list[Command]:
     """Every command that there is, the empty path first."""
+    from .dispatch import command_parser, top_parser
     from .main import COMMANDS
-    from .running import command_parser, top_parser
 
     top = {name: text for name, (_, text) in COMMANDS.items()}
     found = [Command("", {**top, "help": "how a command is used"}, _options(top_parser()))]

@@ -11,37 +11,37 @@ import sys
 __all__ = ["COMMANDS", "GROUPS", "help_text", "main"]
 
 COMMANDS = {
-    "up": ("deploy.cli.up:add_up_command", "run everything on this machine, with your functions and jobs"),
+    "up": ("edgewater_server.cli.up:add_up_command", "run everything on this machine, with your functions and jobs"),
     "import": ("edge_agent.cli.import_files:add_import_command", "bring in files: CSV, spreadsheets, JSON, Parquet"),
-    "query": ("lake.cli.lake_query:add_query_options", "ask the tables in SQL"),
-    "status": ("deploy.cli.status:add_status_command", "see how it runs"),
-    "devices": ("deploy.cli.devices:add_devices_command", "who sent what, and when; silent ones first"),
-    "alarms": ("deploy.cli.alarms:add_alarms_commands", "tell people and programs what is wrong"),
-    "console": ("deploy.cli.console:add_console_command", "all of this as web pages, on this machine"),
-    "logs": ("deploy.cli.logs:add_logs_command", "what all parts log, in the order of time"),
-    "doctor": ("deploy.cli.doctor:add_doctor_command", "find problems, and weak protection"),
-    "backup": ("deploy.cli.backup:add_backup_command", "copy all of it while it runs"),
-    "restore": ("deploy.cli.backup:add_restore_command", "bring a copy back"),
-    "demo": ("deploy.cli.demo:add_demo_command", "see everything at work, in a minute"),
-    "functions": ("edge_agent.cli.functions_cli:add_commands", "write and check functions: code that measures"),
-    "agent": ("edge_agent.cli.agent_cli:add_commands", "run functions on a device and send what they measure"),
-    "enroll": ("deploy.cli.ca:add_enroll_command", "a one-time token for a new device"),
-    "ca": ("deploy.cli.ca:add_ca_commands", "the authority that gives devices and services certificates"),
+    "query": ("lake.cli.query:add_query_options", "ask the tables in SQL"),
+    "status": ("edgewater_server.cli.status:add_status_command", "see how it runs"),
+    "devices": ("edgewater_server.cli.devices:add_devices_command", "who sent what, and when; silent ones first"),
+    "alarms": ("edgewater_server.cli.alarms:add_alarms_commands", "tell people and programs what is wrong"),
+    "console": ("edgewater_server.cli.console:add_console_command", "all of this as web pages, on this machine"),
+    "logs": ("edgewater_server.cli.logs:add_logs_command", "what all parts log, in the order of time"),
+    "doctor": ("edgewater_server.cli.doctor:add_doctor_command", "find problems, and weak protection"),
+    "backup": ("edgewater_server.cli.backup:add_backup_command", "copy all of it while it runs"),
+    "restore": ("edgewater_server.cli.backup:add_restore_command", "bring a copy back"),
+    "demo": ("edgewater_server.cli.demo:add_demo_command", "see everything at work, in a minute"),
+    "functions": ("edge_agent.cli.functions:add_commands", "write and check functions: code that measures"),
+    "agent": ("edge_agent.cli.agent:add_commands", "run functions on a device and send what they measure"),
+    "enroll": ("edgewater_server.cli.ca:add_enroll_command", "a one-time token for a new device"),
+    "ca": ("edgewater_server.cli.ca:add_ca_commands", "the authority that gives devices and services certificates"),
     "mapping": ("stream_jobs.cli.mapping:add_commands", "take in MQTT messages of third-party devices"),
-    "gateway": ("deploy.cli.gateway:add_gateway_command", "call functions on devices by HTTP"),
-    "trace": ("deploy.cli.gateway:add_trace_command", "the way of a call, to its rows"),
+    "gateway": ("edgewater_server.cli.gateway:add_gateway_command", "call functions on devices by HTTP"),
+    "trace": ("edgewater_server.cli.gateway:add_trace_command", "the way of a call, to its rows"),
     "jobs": ("stream_jobs.cli.jobs:add_jobs_commands", "write, check and run jobs: tables made from rows"),
-    "lake": ("lake.cli.lake:add_commands", "the tables: columns, sizes, maintenance"),
+    "lake": ("lake.cli.commands:add_commands", "the tables: columns, sizes, maintenance"),
     "dead-letters": ("stream_jobs.cli.dead_letters:add_commands", "what could not be written, and why"),
-    "settings": ("edgewater.cli.settings_cli:add_settings_command", "every setting, as a commented file"),
+    "settings": ("edgewater.cli.settings:add_settings_command", "every setting, as a commented file"),
     "completion": ("edgewater.cli.completion:add_completion_command", "completion for bash, zsh or fish"),
-    "mqtt": ("deploy.cli.brokers:add_mqtt_commands", "the embedded MQTT broker"),
-    "log": ("stream_jobs.cli.services:add_log_commands", "the embedded log"),
-    "bridge": ("stream_jobs.cli.services:add_bridge_commands", "from MQTT into the log"),
-    "worker": ("stream_jobs.cli.services:add_worker_commands", "from the log into the tables"),
+    "mqtt": ("edgewater_server.cli.brokers:add_mqtt_commands", "the embedded MQTT broker"),
+    "log": ("edgewater_server.cli.log_server:add_log_commands", "the embedded log"),
+    "bridge": ("stream_jobs.cli.service_commands:add_bridge_commands", "from MQTT into the log"),
+    "worker": ("stream_jobs.cli.service_commands:add_worker_commands", "from the log into the tables"),
     "shards": ("stream_jobs.cli.shards:add_shards_commands", "spread devices over the log's partitions"),
-    "kafka": ("deploy.cli.brokers:add_kafka_commands", "Apache Kafka for a cluster"),
-    "cluster": ("deploy.cli.cluster:add_cluster_commands", "how the log's cluster is, and who serves what"),
+    "kafka": ("edgewater_server.cli.brokers:add_kafka_commands", "Apache Kafka for a cluster"),
+    "cluster": ("edgewater_server.cli.cluster:add_cluster_commands", "how the log's cluster is, and who serves what"),
 }
 """Command -> module:function that adds its options and subcommands, and what it is for."""
 
@@ -102,7 +102,7 @@ def main(argv: list[str] | None = None) -> int:
     if words and {*words} <= {"-h", "--help", "--all"}:
         sys.stdout.write(help_text(everything="--all" in words))
         return 0
-    from .running import run
+    from .dispatch import run
 
     return run(words)
 

@@ -21,7 +21,7 @@ import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
-from edgewater.unreadable import UNREADABLE
+from edgewater.protocol.decode_errors import UNREADABLE
 
 from .names import EPOCH_MAX
 

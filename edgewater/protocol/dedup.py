@@ -40,11 +40,11 @@ import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError, RejectError
-from edgewater.unreadable import UNREADABLE, stop_at_newer
+from edgewater.protocol.decode_errors import UNREADABLE, stop_at_newer
 
 from .names import epoch_created_s
-from .pieces import split
 from .sharding import shard_of
+from .state_deltas import split
 from .wire import Header, Kind, batch_body
 
 __all__ = ["EpochState", "Outcome", "PartitionDedup", "Verdict"]

@@ -42,7 +42,7 @@ import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError, RejectError
-from edgewater.unreadable import UNREADABLE
+from edgewater.protocol.decode_errors import UNREADABLE
 
 from .columns import TYPES, Column, check_column
 from .names import EPOCH_MAX, check_device, check_function, check_stream

@@ -1,5 +1,5 @@
 """Find the settings that name a table, stream or reading which the lake does not have.
 
 `references` lists the names that settings use, `checker` compares them with a snapshot, and `watch` repeats that in a
-thread of a service. The result is a list of `edgewater.unmatched_names.UnmatchedName`.
+thread of a service. The result is a list of `edgewater.settings.unmatched_names.UnmatchedName`.
 """

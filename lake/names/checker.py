@@ -12,10 +12,10 @@ from itertools import islice
 
 from edgewater.errors import LimitError
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
-from edgewater.text_tables import cut
-from edgewater.unmatched_names import DOES_NOT_EXIST, WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
-from lake.maintenance.retention import time_column
-from lake.query.wide import wide_columns
+from edgewater.settings.unmatched_names import DOES_NOT_EXIST, WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
+from edgewater.text.tables import cut
+from lake.maintenance.retention_policy import time_column
+from lake.query.wide_view import wide_columns
 from lake.snapshot import Snapshot
 from lake.tables.schema import KNOWN_TABLES
 

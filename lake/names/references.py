@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import PARTIALS_SUFFIX
-from lake.query.saved import read_by, tree_of, wanted_by
+from lake.query.saved_queries import read_by, tree_of, wanted_by
 from lake.query.syntax_tree import nodes_of
 from lake.snapshot import WIDE, Snapshot
 from lake.tables.schema import KNOWN_TABLES

@@ -9,7 +9,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Self
 
 from edgewater.errors import EdgewaterError
-from edgewater.unmatched_names import UnmatchedName
+from edgewater.settings.unmatched_names import UnmatchedName
 from lake.snapshot import Snapshot
 
 from .checker import NameChecker

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from lake.tables.writer import EXACT_DICTIONARIES
+from lake.tables.parquet_writer import EXACT_DICTIONARIES
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem

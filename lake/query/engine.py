@@ -23,13 +23,13 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quoted
 from edgewater.limits import MIB
+from lake.query.connection_cache import database, leaves_nothing, own_cursor
 from lake.query.deadline import Deadline
-from lake.query.kept import database, leaves_nothing, own_cursor
 from lake.query.relations import Relation, dataset_name, pattern, rows_name, views_of
 from lake.query.result import Result
-from lake.query.saved import MACROS, uses_windows
-from lake.quoting import identifier as _name
-from lake.quoting import literal as _text
+from lake.query.saved_queries import MACROS, uses_windows
+from lake.tables.sql_quoting import identifier as _name
+from lake.tables.sql_quoting import literal as _text
 
 __all__ = [
     "BATCH_ROWS",
@@ -332,7 +332,7 @@ def _register(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relatio
     """Give DuckDB what it cannot open itself; only this connection has it."""
     for relation in relations:
         if relation.files and relation.filesystem is not None:
-            from lake.query.dataset import dataset_of
+            from lake.query.object_store_dataset import dataset_of
 
             connection.register(
                 dataset_name(relation), dataset_of(relation.files, relation.columns, relation.filesystem)

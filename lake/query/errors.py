@@ -13,8 +13,8 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from edgewater.errors import RejectError
-from edgewater.text_tables import escaped
-from lake.quoting import literal
+from edgewater.text.tables import escaped
+from lake.tables.sql_quoting import literal
 
 __all__ = ["NAMES_MAX", "QueryTooLargeError", "explained", "is_too_large"]
 

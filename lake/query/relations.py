@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
-from lake.quoting import identifier as _name
-from lake.quoting import literal as _text
 from lake.tables.aggregate import fold_sql, is_mergeable
-from lake.transaction.records import Column
+from lake.tables.sql_quoting import identifier as _name
+from lake.tables.sql_quoting import literal as _text
+from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem

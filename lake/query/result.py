@@ -13,10 +13,10 @@ from typing import Any, TextIO
 
 import pyarrow as pa
 
-import lake.compute as pc
+import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
-from edgewater.text_tables import escaped, table_lines
-from lake.query.shapes import cells, is_number, write_csv, write_json
+from edgewater.text.tables import escaped, table_lines
+from lake.query.output_formats import cells, is_number, write_csv, write_json
 
 __all__ = ["Result"]
 

@@ -32,12 +32,13 @@ import pyarrow.fs
 from obstore import exceptions
 from obstore.store import S3Store
 
-from edgewater.backoff import Backoff
-from edgewater.crash import crash_point
 from edgewater.errors import LimitError, RetryError, StopError
 from edgewater.limits import MIB
-from lake import layout
-from lake.stores.address import (
+from edgewater.system.backoff import Backoff
+from edgewater.system.crash_points import crash_point
+from lake.stores import paths as layout
+from lake.stores.object_store_errors import reason, stop
+from lake.stores.object_store_url import (
     ATTEMPTS_MAX,
     BACKOFF_MAX_S,
     CONNECT_TIMEOUT_S,
@@ -45,7 +46,6 @@ from lake.stores.address import (
     RETRY_S,
     StoreAddress,
 )
-from lake.stores.errors import reason, stop
 from lake.stores.storage import OBJECT_BYTES_MAX
 
 if TYPE_CHECKING:

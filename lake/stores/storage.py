@@ -24,10 +24,10 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Protocol
 
-from edgewater.crash import crash_point
 from edgewater.errors import LimitError, RetryError, StopError, quoted
 from edgewater.limits import MIB
-from lake import layout
+from edgewater.system.crash_points import crash_point
+from lake.stores import paths as layout
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem

@@ -23,11 +23,11 @@ from collections.abc import Iterable
 
 import pyarrow as pa
 
-import lake.compute as pc
+import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quoted
-from lake.quoting import identifier as _name
 from lake.tables.schema import READINGS_1M
-from lake.transaction.records import Column
+from lake.tables.sql_quoting import identifier as _name
+from lake.transaction_log.records import Column
 
 __all__ = ["fold_sql", "is_mergeable", "partials_from"]
 

@@ -16,8 +16,8 @@ from typing import Any
 
 import pyarrow as pa
 
-import lake.compute as pc
-from lake.transaction.records import Column, File
+import lake.lazy_imports.pyarrow_compute as pc
+from lake.transaction_log.records import Column, File
 
 __all__ = ["PROPERTY", "bounded_in_file_list", "bounded_in_files", "eligible_columns", "parse_columns"]
 

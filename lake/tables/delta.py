@@ -31,18 +31,18 @@ from deltalake import Schema as DeltaSchema
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 from deltalake.transaction import AddAction, RemoveAction
 
-from edgewater.crash import crash_point
 from edgewater.errors import RejectError, RetryError, StopError
-from lake.layout import IDENTITY, TABLES, numbers_in
-from lake.stores.errors import reason
+from edgewater.system.crash_points import crash_point
+from lake.stores.object_store_errors import reason
+from lake.stores.paths import IDENTITY, TABLES, numbers_in
 from lake.stores.storage import Storage
 from lake.tables import data_skipping
 from lake.tables.delta_checkpoint import make_checkpoint
-from lake.tables.delta_cleaning import checkpoints_in, expired, written_ns
-from lake.tables.delta_version import version_content
+from lake.tables.delta_commit_file import version_content
+from lake.tables.delta_log_cleanup import checkpoints_in, expired, written_ns
 from lake.tables.schema import arrow_schema
-from lake.transaction.log_state import merged_schema
-from lake.transaction.records import Change, Column, File, RemovedFile
+from lake.transaction_log.log_state import merged_schema
+from lake.transaction_log.records import Change, Column, File, RemovedFile
 
 __all__ = [
     "COMMITS_BETWEEN_CHECKPOINTS",

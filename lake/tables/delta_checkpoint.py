@@ -13,9 +13,9 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from lake.layout import numbers_in
+from lake.stores.paths import numbers_in
 from lake.stores.storage import Storage
-from lake.tables.delta_cleaning import checkpoints_in
+from lake.tables.delta_log_cleanup import checkpoints_in
 
 __all__ = ["make_checkpoint"]
 

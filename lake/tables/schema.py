@@ -2,7 +2,8 @@
 
 Delta's own writers take what does not fit (a 1.5 becomes 1 in an integer column); here a number becomes one of a wider
 type where that is exact, and everything else of another type than its table's is refused, before anything is written.
-Rows in a wider type than their table's make the table's wider (see `lake.changes.schema_evolution`), but for columns
+Rows in a wider type than their table's make the table's wider (see `lake.user_transactions.schema_evolution`),
+but for columns
 that Edgewater defines and for those that fold. Every column may hold nulls.
 
 A column's way to fold partial rows is in its Arrow field's metadata under `edgewater.fold` (see `aggregate.py`).
@@ -19,9 +20,9 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quoted
 from edgewater.limits import COLUMN_NAME_CHARACTERS_MAX
-from lake.tables.widening import common_type, exactly
-from lake.transaction.growth import COLUMNS_MAX, grown, widens
-from lake.transaction.records import Column
+from lake.tables.type_promotion import common_type, exactly
+from lake.transaction_log.records import Column
+from lake.transaction_log.schema_rules import COLUMNS_MAX, grown, widens
 
 __all__ = [
     "CLOCK_CORRECTIONS",

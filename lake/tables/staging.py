@@ -14,15 +14,15 @@ from dataclasses import dataclass
 
 import pyarrow as pa
 
-from edgewater.crash import crash_point
 from edgewater.errors import LimitError, RejectError, StopError, quoted
-from lake import layout
+from edgewater.system.crash_points import crash_point
+from lake.stores import paths as layout
 from lake.stores.storage import Storage
 from lake.tables.aggregate import fold_sql, is_mergeable
+from lake.tables.parquet_writer import write_file
 from lake.tables.schema import KNOWN_TABLES, columns_of, columns_with, fitted, known_columns
-from lake.tables.writer import write_file
-from lake.transaction import records
-from lake.transaction.records import (
+from lake.transaction_log import records
+from lake.transaction_log.records import (
     FILES_MAX,
     INLINE_CHANGE_BYTES_MAX,
     INLINE_STATE_BYTES_MAX,

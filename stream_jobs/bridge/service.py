@@ -19,32 +19,32 @@ import time
 from collections.abc import Callable
 
 from edgewater import limits
-from edgewater.clock import Clock, SystemClock
-from edgewater.crash import crash_point
-from edgewater.mqtt_url import broker_urls
 from edgewater.protocol.acknowledgements import (
     INVITATION,
     Acknowledgement,
     encode,
     make_acknowledgement,
 )
+from edgewater.protocol.mqtt_url import broker_urls
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import ack_topic, shard_filters
-from edgewater.status import StatusFile
+from edgewater.system.clock import Clock, SystemClock
+from edgewater.system.crash_points import crash_point
+from edgewater.system.status_file import StatusFile
+from stream_jobs.mqtt_client.connection import MqttConnection, Receiver
+from stream_jobs.presence.files import DeviceFiles
+from stream_jobs.presence.tracker import Devices
 
-from .answers import Answers
-from .bridge_log import BridgeLog
-from .bridge_settings import BridgeSettings
-from .broker_connection import MqttConnection, Receiver
-from .brokers import Brokers
-from .device_files import DeviceFiles
-from .devices import Devices
-from .hellos import Hellos
-from .invitations import Invitations
-from .receiving import Receiving
-from .serving import Serving
-from .tally import Tally
-from .window import Window
+from .acknowledgements import Answers
+from .broker_pool import Brokers
+from .counters import Tally
+from .device_hellos import Hellos
+from .hello_requests import Invitations
+from .in_flight import Window
+from .log_writer import BridgeLog
+from .message_handler import Receiving
+from .settings import BridgeSettings
+from .shard_assignment import Serving
 
 __all__ = ["BridgeService"]
 

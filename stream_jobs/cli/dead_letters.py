@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import SettingsError
-from edgewater.settings import load
-from edgewater.terminal import escaped
-from lake.cli.lake_command import add_command, opened_commits
-from lake.cli.lake_dead_letters import add_choice, add_dead_letter_commands, add_limit, chosen
+from edgewater.settings.loading import load
+from edgewater.text.escaping import escaped
+from lake.cli.dead_letters import add_choice, add_dead_letter_commands, add_limit, chosen
+from lake.cli.shared_options import add_command, opened_commits
 
 if TYPE_CHECKING:
-    from lake.transaction.log_state import ChainState
-    from stream_jobs.dead_letters.replaying import Outcome
+    from lake.transaction_log.log_state import ChainState
+    from stream_jobs.dead_letters.replay import Outcome
 
 __all__ = ["add_commands"]
 
@@ -59,13 +59,13 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _replay(arguments: argparse.Namespace) -> int:
-    from lake.dead_letters.letters import dead_letter, dead_letters
-    from lake.handle import Lake
-    from stream_jobs.dead_letters.redecoding import Replay, Written
-    from stream_jobs.dead_letters.replaying import replay
-    from stream_jobs.jobs.job_file import load_job
-    from stream_jobs.sources.declared import load_mappings
-    from stream_jobs.sources.mapping_settings import MappingSettings
+    from lake.api import Lake
+    from lake.dead_letters.search import dead_letter, dead_letters
+    from stream_jobs.dead_letters.decode import Replay, Written
+    from stream_jobs.dead_letters.replay import replay
+    from stream_jobs.jobs.loader import load_job
+    from stream_jobs.mappings.config import load_mappings
+    from stream_jobs.mappings.settings import MappingSettings
 
     wanted = chosen(arguments)
     is_chosen = any(value is not None for value in (wanted.device, wanted.job, wanted.since))
@@ -97,8 +97,8 @@ def _tell_of_jobs(
     chains: Mapping[tuple[str, int], ChainState], given: Sequence[str], letters: Sequence[Mapping[str, Any]]
 ) -> None:
     """Name the jobs whose tables do not follow by themselves."""
-    from stream_jobs.following.stored_memory import remembering
     from stream_jobs.jobs.job import DEFAULT_JOB
+    from stream_jobs.stateful.state_store import remembering
 
     absent = sorted({job for (job, _), chain in chains.items() if chain.topic_id}.difference(given))
     if absent and any(letter["job"] is None for letter in letters):
@@ -117,7 +117,7 @@ def _without_payload(letter: dict[str, Any]) -> dict[str, Any]:
 
 
 def _tell(outcome: Outcome, *, dry_run: bool) -> None:
-    from stream_jobs.dead_letters.replaying import Outcome
+    from stream_jobs.dead_letters.replay import Outcome
 
     if outcome == Outcome():
         print("there are no dead letters of these")

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError, StopError, quoted
 from edgewater.protocol.names import check_stream
-from edgewater.settings import add_options, flags_from, load
-from edgewater.status import read_status
-from edgewater.text_tables import aligned
+from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.system.status_file import read_status
+from edgewater.text.tables import aligned
 from stream_jobs.cli.rerun import add_rerun
-from stream_jobs.jobs.job_template import JOB, TEST
-from stream_jobs.worker.worker_settings import WorkerSettings
+from stream_jobs.jobs.template import JOB, TEST
+from stream_jobs.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
     from stream_jobs.jobs.job import Job
@@ -108,7 +108,7 @@ def _new(arguments: argparse.Namespace) -> int:
 
 
 def _check(arguments: argparse.Namespace) -> int:
-    from stream_jobs.jobs.job_file import load_job
+    from stream_jobs.jobs.loader import load_job
 
     job = load_job(arguments.file)
     print("\n".join(_described(job)))
@@ -129,7 +129,7 @@ def _described(job: Job) -> list[str]:
             keyed.append((each.name, each.stream, ", ".join(each.tables), remembers, line))
         lines += [f"  {line}" for line in aligned(keyed)]
     if job.queries:
-        from lake.query.saved import doubts_of, read_by
+        from lake.query.saved_queries import doubts_of, read_by
 
         queries = [("table", "a query of", "line")]
         queries += [(name, ", ".join(read_by(name, each.text)), str(each.line)) for name, each in job.queries.items()]
@@ -159,7 +159,7 @@ _RunSettings = dataclasses.make_dataclass(
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from stream_jobs.cli.run_worker import run_settings
+    from stream_jobs.cli.worker import run_settings
 
     debug = getattr(arguments, "debug", False)
     return run_settings(lambda: _settings_of(arguments), debug=debug, begins=_told, stays=False)

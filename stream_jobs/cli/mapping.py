@@ -21,16 +21,16 @@ from typing import Any
 
 from edgewater.errors import DecodeError, SettingsError
 from edgewater.protocol.streams import READINGS
-from edgewater.settings import add_options, flags_from, load
-from edgewater.terminal import escaped
-from edgewater.text_tables import aligned
-from stream_jobs.garbage import collect_seldom
-from stream_jobs.sources.declared import KEYS, load_mappings
-from stream_jobs.sources.decode import Decoder, Item
-from stream_jobs.sources.mapping_settings import MappingSettings
-from stream_jobs.sources.presets import PRESETS
-from stream_jobs.sources.rules import READINGS_TEXT, Mapping
-from stream_jobs.sources.topic_patterns import matches
+from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.system.gc_tuning import collect_seldom
+from edgewater.text.escaping import escaped
+from edgewater.text.tables import aligned
+from stream_jobs.mappings.config import KEYS, load_mappings
+from stream_jobs.mappings.decode import Decoder, Item
+from stream_jobs.mappings.presets import PRESETS
+from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
+from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.topic_patterns import matches
 
 __all__ = ["add_commands"]
 
@@ -102,8 +102,8 @@ def _add_learn(commands: Any) -> None:
 
 
 def _learn(arguments: argparse.Namespace) -> int:
-    from stream_jobs.sources.learning import propose, toml_text
-    from stream_jobs.sources.listening import listen, recorded
+    from stream_jobs.mappings.inference import propose, toml_text
+    from stream_jobs.mappings.message_sampler import listen, recorded
 
     if arguments.output is not None and arguments.output.exists():
         raise SettingsError(f"{arguments.output} exists; give --output a new file")
@@ -136,7 +136,7 @@ def _add_config(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from stream_jobs.sources.mapping_service import MappingService
+    from stream_jobs.mappings.service import MappingService
 
     mappings = load_mappings(arguments.config)
     settings = load(MappingSettings, "mapping", file=arguments.config, flags=flags_from(arguments, MappingSettings))

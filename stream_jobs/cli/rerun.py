@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import StopError
-from edgewater.text_tables import escaped
+from edgewater.text.tables import escaped
 
 __all__ = ["add_rerun"]
 
@@ -41,10 +41,10 @@ def add_rerun(commands: Any, directory: str) -> None:
 
 
 def _rerun(arguments: argparse.Namespace) -> int:
-    from lake.cli.since import parsed_since
+    from lake.cli.since_option import parsed_since
     from lake.commits import open_commits
-    from stream_jobs.following.past import Past
-    from stream_jobs.jobs.job_file import load_job
+    from stream_jobs.jobs.loader import load_job
+    from stream_jobs.stateful.backfill import Past
 
     job = load_job(arguments.file)
     if not job.keyed:

@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING
 
 from edgewater import limits
 from edgewater.errors import LimitError, RetryError, SettingsError, StopError, quoted
-from edgewater.protocol.tables import PARTITIONS_MAX, Table, following, spread
+from edgewater.protocol.shard_tables import PARTITIONS_MAX, Table, following, spread
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater.terminal import escaped_lines
-from edgewater.text_tables import aligned
-from stream_jobs.bridge.bridge_settings import parse_shards
-from stream_jobs.bridge.shards.planning import RATIO_MAX, balanced, ratio
+from edgewater.text.escaping import escaped_lines
+from edgewater.text.tables import aligned
+from stream_jobs.bridge.settings import parse_shards
+from stream_jobs.bridge.shards.rebalance_plan import RATIO_MAX, balanced, ratio
 from stream_jobs.log_address import add_log_options, servers_of
 
 if TYPE_CHECKING:
-    from stream_jobs.bridge.shards.observed import Observed
+    from stream_jobs.bridge.shards.current_placement import Observed
     from stream_jobs.kafka_client import LogClient, LogProducer
 
 __all__ = ["add_shards_commands", "shown_shards"]
@@ -105,7 +105,7 @@ def _command(
 @contextmanager
 def _connected(arguments: argparse.Namespace) -> Iterator[tuple[LogClient, Observed]]:
     """A connection, and the log's shards as they are."""
-    from stream_jobs.bridge.shards.observed import Observed
+    from stream_jobs.bridge.shards.current_placement import Observed
     from stream_jobs.kafka_client import LogClient
 
     servers = servers_of(arguments.bootstrap_servers, arguments.dir)
@@ -131,7 +131,7 @@ def _producing(arguments: argparse.Namespace) -> Iterator[LogProducer]:
 
 
 def _loads(client: LogClient) -> dict[int, float]:
-    from stream_jobs.bridge.shards.loads import rates, sampled
+    from stream_jobs.bridge.shards.load_sampling import rates, sampled
 
     found = (sampled(client, partition) for partition in range(client.partition_count(LOG_BATCHES)))
     return rates([sample for sample in found if sample is not None])
@@ -228,7 +228,7 @@ def _weights(text: str, count: int) -> list[float]:
 
 def _write(arguments: argparse.Namespace, client: LogClient, observed: Observed, table: Table) -> int:
     """Show what the table moves, write it, and wait for the bridges."""
-    from stream_jobs.bridge.moves import missing
+    from stream_jobs.bridge.shard_moves import missing
 
     before = observed.table.partitions
     moved = [shard for shard in range(limits.SHARDS) if before[shard] != table.partitions[shard]]

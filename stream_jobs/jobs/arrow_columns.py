@@ -10,7 +10,7 @@ The table has the stream's columns and then where each row came from:
     received_at                          timestamp[us, UTC], the log's append time
     trace                                dictionary<int32, string> or null: trace id '-' span id, hexadecimal (W3C)
     unset_clock                          dictionary<int32, string> or null: the mark of a `ts` from a clock that was not
-                                         set (edge_agent/clock/marks.py)
+                                         set (edge_agent/clock/unsynced_rows.py)
 
 A stream declares its columns by the contract's type names; `string` and `dictionary` accept either on the wire and
 become `string` and `dictionary<int32, string>`. Buffers come from outside, so everything that could point outside a

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from lake.quoting import identifier
+from lake.tables.sql_quoting import identifier
 
 from .windows import WindowedQuery, time_literal
 

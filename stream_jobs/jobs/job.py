@@ -19,7 +19,7 @@ a mapping table name -> rows when it declares several; None appends nothing. How
 fixed and differs after a crash, so a step's results must be such that the cut does not matter: rows, or partial results
 that are merged when read. A step is tested by calling it with a table, or with `testing.JobKit`.
 
-A table of `sql` has no step: whoever reads it asks its query anew (see `lake/query/saved.py`).
+A table of `sql` has no step: whoever reads it asks its query anew (see `lake/query/saved_queries.py`).
 
 A stream need not be declared: its columns then come as they were sent, and a step runs once for each set of columns.
 Those that are declared with Job(name, streams={...}) are checked before a step sees them. The job `readings` is
@@ -50,15 +50,15 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, RejectError, quoted
 from edgewater.protocol import streams
 from edgewater.protocol.names import check_stream
-from edgewater.typed_text import decoded
-from lake.layout import check_table_name
+from edgewater.text.editor_encodings import decoded
 from lake.snapshot import JOB_MEMORY, JOB_TABLES, WIDE
+from lake.stores.paths import check_table_name
 from lake.tables.schema import KNOWN_TABLES
 
-from .appends import Appends, Check, Rows
+from .append_buffer import Appends, Check, Rows
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns
-from .keyed import KeyedStep, seconds_of
-from .runaway import watched
+from .keyed_state import KeyedStep, seconds_of
+from .step_watchdog import watched
 
 __all__ = [
     "DEFAULT_JOB",

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RejectError, StopError
 from lake.tables.schema import columns_of
-from lake.transaction.records import Column
+from lake.transaction_log.records import Column
 
 from .arrow_columns import PROVENANCE, arrow_type
 from .final_queries import FinalQuery
@@ -72,7 +72,7 @@ def answers(job: Job, tables: Mapping[str, Any]) -> dict[str, Any]:
     """What each query of `job` gives over `tables` (name -> rows) and the answers above it. Left out are those that
     read a table that is not among these. QueryError."""
     from lake.query.engine import Relation, asking
-    from lake.query.saved import check_query, read_by
+    from lake.query.saved_queries import check_query, read_by
 
     known, found = dict(tables), dict[str, Any]()
     for name, query in job.queries.items():
@@ -117,9 +117,9 @@ def keep_queries(lake: Commits, job: Job) -> None:
     that is there."""
     import pyarrow as pa
 
-    from lake.changes.transaction import transact
-    from lake.query.saved import SCHEMA, read_by
+    from lake.query.saved_queries import SCHEMA, read_by
     from lake.snapshot import JOB_TABLES
+    from lake.user_transactions.transaction import transact
 
     snapshot = lake.snapshot()
     texts = {name: query.text for name, query in job.queries.items() if not query.has_files}

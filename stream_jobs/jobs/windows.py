@@ -6,9 +6,9 @@ from datetime import datetime
 from typing import Any
 
 from edgewater.errors import RejectError
-from lake.query.saved import read_by, tree_of
+from lake.query.saved_queries import read_by, tree_of
 from lake.query.syntax_tree import nodes_of
-from lake.quoting import identifier, literal
+from lake.tables.sql_quoting import identifier, literal
 
 __all__ = ["StoredQuery", "WindowedQuery", "time_literal"]
 

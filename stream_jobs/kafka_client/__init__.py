@@ -12,11 +12,11 @@ CHECKPOINT_BYTES_MAX; the caller bounds what is in flight, since kafka-python do
 
 from __future__ import annotations
 
+from .acls import BRIDGES
 from .client import LogClient, LogRecord, ensure_topics, record_crc32, stamped_crc32
 from .kafka_python import LogChangedError
 from .membership import Member, MemberSettings
 from .producer import Done, LogProducer, Producer
-from .rights import BRIDGES
 from .topic_reader import NOTE_BYTES_MAX, Position, TopicReader, TopicRecord
 
 __all__ = [

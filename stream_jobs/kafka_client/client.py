@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from edgewater import limits
-from edgewater.crash import crash_point
 from edgewater.errors import RetryError, StopError
-from edgewater.protocol.tables import Table, counting, encode_table, first_table
+from edgewater.protocol.shard_tables import Table, counting, encode_table, first_table
 from edgewater.protocol.topics import LOG_TABLES
+from edgewater.system.crash_points import crash_point
 
 from . import topic_setup
 from .kafka_python import (

@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from edgewater.errors import FencedError, RetryError, StopError
-from stream_jobs.tls_context import context_of
+from edgewater.tls.service_context import context_of
 
-from .greeting import greet, speaks_tls
+from .reachability import greet, speaks_tls
 
 with warnings.catch_warnings():
     # kafka-python 3.0 reads its schemas through a function that Python 3.11 and 3.12 call deprecated.

@@ -25,8 +25,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from edgewater.backoff import Backoff
 from edgewater.errors import RetryError, StopError
+from edgewater.system.backoff import Backoff
 
 from .kafka_python import (
     RECONNECT_BACKOFF_MAX_MS,

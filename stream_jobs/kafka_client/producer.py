@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from edgewater import limits
 
+from .fast_encode import Done, pack
 from .kafka_python import (
     BOOTSTRAP_TIMEOUT_MS,
     RECONNECT_BACKOFF_MAX_MS,
@@ -20,7 +21,6 @@ from .kafka_python import (
     mapped,
     named,
 )
-from .packing import Done, pack
 from .topic_setup import FRAME_BYTES
 
 __all__ = ["Done", "LogProducer", "Producer"]

@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol
 
 from edgewater.errors import RetryError
 
+from .fast_decode import unpack_quickly
 from .kafka_python import (
     RECONNECT_BACKOFF_MAX_MS,
     KafkaConsumer,
@@ -24,7 +25,6 @@ from .kafka_python import (
     kafka_errors,
     mapped,
 )
-from .unpacking import unpack_quickly
 
 __all__ = ["NOTE_BYTES_MAX", "Position", "TopicReader", "TopicRecord"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from stream_jobs.cli.run_worker import main
+from stream_jobs.cli.worker import main
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -20,14 +20,14 @@ from typing import NamedTuple
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.columns import Column
+from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup, Verdict
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, decode_columns, decode_header, decode_skipped
-from stream_jobs.bridge.dead_letter_records import decode_dead_letter
 from stream_jobs.jobs.arrow_columns import Batch, StreamColumns, batch_of, check_stream_columns, fitting
 from stream_jobs.jobs.job import KNOWN_STREAMS, NO_STREAM, Job
 
-from .batching import Record
+from .record_buffer import Record
 
 __all__ = ["Accepted", "DeadLetter", "Decoded", "Deduplicated", "Group", "SkippedRows", "decode", "deduplicate"]
 

@@ -33,10 +33,10 @@ from yarl import URL
 from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES
-from stream_jobs.tls_context import context_of
+from edgewater.tls.service_context import context_of
 
-from .batching import Record
-from .worker_settings import WorkerSettings
+from .record_buffer import Record
+from .settings import WorkerSettings
 
 __all__ = ["FaustSource", "Taker", "group_of", "remove_pickle"]
 

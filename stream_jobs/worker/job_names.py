@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from edgewater.unmatched_names import RETENTION_SETTING, find_nearest
+from edgewater.settings.unmatched_names import RETENTION_SETTING, find_nearest
 from lake.commits import Commits
 from lake.names.references import Kind, Reference, list_query_references, list_retention_references
 from lake.names.watch import NameWatch

@@ -1,7 +1,7 @@
 """A thread of the worker that maintains the lake (compaction, retention) and trims the log, for a share of the time.
 
 Each worker has one; the one whose process holds the lake's leader lease works (see
-`lake.maintenance.work` and `trimming`).
+`lake.maintenance.scheduler` and `trimming`).
 
 **Delivery**: writing depends on nothing here, and ending in the middle of a step is as harmless as `kill -9`.
 **Bounds**: `upkeep_share` of the time in one thread, and `upkeep_bytes_per_s`; after an error it pauses, at most
@@ -15,13 +15,13 @@ import threading
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from edgewater.backoff import Backoff
-from edgewater.clock import Clock
 from edgewater.errors import EdgewaterError
-from lake.maintenance.pace import Pace
+from edgewater.system.backoff import Backoff
+from edgewater.system.clock import Clock
 from lake.maintenance.report import Report
+from lake.maintenance.throttle import Pace
 
-from .trimming import Trimming
+from .log_trimming import Trimming
 
 __all__ = ["PAUSE_S_MAX", "UpkeepThread"]
 
@@ -37,7 +37,7 @@ class _StoppedError(Exception):
 
 
 class Steps(Protocol):
-    """`lake.maintenance.work.Maintenance`."""
+    """`lake.maintenance.scheduler.Maintenance`."""
 
     report: Report
 

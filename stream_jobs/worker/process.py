@@ -14,27 +14,27 @@ import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from edgewater.clock import Clock, SystemClock
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater.status import StatusFile
-from lake.maintenance.retention import parsed_retention
-from stream_jobs.garbage import collect_seldom
-from stream_jobs.jobs.runaway import watch_steps
-from stream_jobs.jobs.standing import stand_by
+from edgewater.system.clock import Clock, SystemClock
+from edgewater.system.gc_tuning import collect_seldom
+from edgewater.system.status_file import StatusFile
+from lake.maintenance.retention_policy import parsed_retention
+from stream_jobs.jobs.idle_process import stand_by
+from stream_jobs.jobs.step_watchdog import watch_steps
 
+from .settings import WorkerSettings
 from .unowned_partitions import watch_orphans
-from .worker_settings import WorkerSettings
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from stream_jobs.following.follower import Follower, FollowerThread
     from stream_jobs.jobs.job import Job
     from stream_jobs.kafka_client import LogClient
+    from stream_jobs.stateful.runner import Follower, FollowerThread
 
-    from .batching import Record
     from .job_names import JobNameWatch
     from .maintenance_thread import UpkeepThread
+    from .record_buffer import Record
     from .service import WorkerService
 
 __all__ = ["EXIT_FAILED", "EXIT_FAULT", "run_worker"]
@@ -45,7 +45,7 @@ _OF_THE_LOG = ("aiokafka", "faust", "kafka", "mode")
 """Packages whose errors, unexpected as they are, say that the log went away."""
 EXIT_FAILED = 1
 EXIT_FAULT = 70
-"""As `edgewater` itself ends with a fault of its own (edgewater/cli/cli_errors.py)."""
+"""As `edgewater` itself ends with a fault of its own (edgewater/cli/error_messages.py)."""
 _TOPICS_PAUSE_S = 0.2
 _CLOSE_TIMEOUT_S = 3.0
 _CANCEL_TIMEOUT_S = 1.0
@@ -58,7 +58,7 @@ def run_worker(
     """Run the job that the settings name until a signal; the exit status. StopError: the job file is no job.
 
     `stays`: also with a job that has nothing to run, since all its tables are queries."""
-    from stream_jobs.jobs.job_file import load_job
+    from stream_jobs.jobs.loader import load_job
 
     job = load_job(settings.job)
     if not job.is_default and settings.name == WorkerSettings.name:
@@ -97,8 +97,8 @@ def _follow(settings: WorkerSettings, job: Job) -> None:
 
 
 def _follower(lake: Commits, job: Job, settings: WorkerSettings) -> Follower:
-    from stream_jobs.following.follower import Follower
-    from stream_jobs.following.landed import Landed
+    from stream_jobs.stateful.runner import Follower
+    from stream_jobs.stateful.watermark import Landed
 
     landed = Landed(lake, lambda: _connected(settings), SystemClock())
     return Follower(lake, job, SystemClock(), landed.until, parsed_retention(settings.retention))
@@ -271,15 +271,15 @@ class _Process:
     def _parts(self) -> tuple[WorkerService, Any, _Taker, UpkeepThread | None, FollowerThread | None, JobNameWatch]:
         from lake.commits import open_commits
         from lake.tables.staging import Link
-        from stream_jobs.following.follower import FollowerThread
         from stream_jobs.jobs.queries import keep_queries
+        from stream_jobs.stateful.runner import FollowerThread
 
         from .faust_source import FaustSource
         from .job_names import JobNameWatch
+        from .lake_writer import LakeWriter
+        from .log_trimming import Trimming
         from .maintenance_thread import UpkeepThread
         from .service import WorkerService
-        from .trimming import Trimming
-        from .writing import LakeWriter
 
         settings, job = self._settings, self._job
         opened = open_commits(settings.lake, create=True)

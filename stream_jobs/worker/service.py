@@ -23,17 +23,17 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol, TypeVar
 
-from edgewater.clock import Clock, SystemClock
 from edgewater.errors import FencedError, RetryError, StopError
+from edgewater.system.clock import Clock, SystemClock
 
-from .batching import Buffer, Offer, Record
-from .handover import Waiting
-from .holding import LITTLE_BYTES
-from .resuming import Partition
+from .lake_writer import LakeWriter
+from .open_transaction import LITTLE_BYTES
+from .record_buffer import Buffer, Offer, Record
+from .resume_position import Partition
+from .settings import WorkerSettings
+from .shard_handover import Waiting
+from .status import status_fields
 from .step_commit import GivenUpError
-from .worker_settings import WorkerSettings
-from .worker_status import status_fields
-from .writing import LakeWriter
 
 __all__ = ["Source", "WorkerService"]
 

@@ -19,19 +19,19 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from edgewater import tracing
 from edgewater.errors import DecodeError
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.streams import IMPORTED, REPLAYED
 from edgewater.protocol.wire import Header, Kind, message_header
-from stream_jobs.jobs.appends import Appends, joined
+from edgewater.system import tracing
+from stream_jobs.jobs.append_buffer import Appends, joined
 from stream_jobs.jobs.arrow_columns import Batch, StreamColumns, arrow_table
 from stream_jobs.jobs.job import Failure, Job, run_steps
 
-from .batching import Record
+from .dead_letter_rows import DEAD_LETTERS, SKIPPED, dead_letter_rows, skipped_rows
 from .decoding import DeadLetter, Decoded, Deduplicated, Group, dead_letter, decode, deduplicate
-from .shared_batches import by_device
-from .unwritten_rows import DEAD_LETTERS, SKIPPED, dead_letter_rows, skipped_rows
+from .multi_device_batches import by_device
+from .record_buffer import Record
 
 __all__ = ["Phases", "StepResult", "run_deduplicated", "run_step"]
 

@@ -11,13 +11,13 @@ import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
-from edgewater.backoff import Backoff
-from edgewater.crash import crash_point
 from edgewater.errors import RetryError
 from edgewater.limits import KIB
-from lake.transaction.records import INLINE_CHANGE_BYTES_MAX
+from edgewater.system.backoff import Backoff
+from edgewater.system.crash_points import crash_point
+from lake.transaction_log.records import INLINE_CHANGE_BYTES_MAX
 
-from .resuming import Partition
+from .resume_position import Partition
 from .step import Phases
 
 __all__ = ["GivenUpError", "LakeView", "commit", "links_of", "repeated"]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.kafka.jars import class_path, java_command
+from edgewater_server.kafka.jars import class_path, java_command
 from tests.kit.required import requires
 from tests.kit.wait import DEADLINE_S
 

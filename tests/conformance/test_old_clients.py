@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.kafka.jars import java_command
+from edgewater_server.kafka.jars import java_command
 from tests.kit.old_clients import JAVA_VERSIONS, PYTHON_LISTS, java_class_path, python_folder
 from tests.kit.required import requires
 from tests.kit.wait import DEADLINE_S

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from stream_jobs.log.codec import SUPPORTED
+from edgewater_server.log_server.codec import SUPPORTED
 from tests.kit.wait import DEADLINE_S
 
 from .conftest import Log

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import lake
-from deploy.stack.verify import Comparison, compare
-from edgewater.cli.cli_errors import EXIT_FAILED
-from edgewater.status import read_status
+from edgewater.cli.error_messages import EXIT_FAILED
+from edgewater.system.status_file import read_status
+from edgewater_server.demo.verify import Comparison, compare
 from tests.kit.chaos_runs import RUNS_VARIABLE, RunWatch
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services

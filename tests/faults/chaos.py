@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any
 
 import lake
-from edge_agent.clock.judgement import EARLIEST_US
+from edge_agent.clock.sync_check import EARLIEST_US
 from tests.faults.back_pressure import family
 from tests.faults.chain import Chain, check_end
 from tests.faults.crash_scenarios import AT_START, covered_by

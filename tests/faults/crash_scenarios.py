@@ -15,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import lake
-from deploy.stack.verify import Row, message_rows
+from edgewater_server.demo.verify import Row, message_rows
 from tests.faults.chain import Chain
 from tests.kit.chaos_checker import SnapshotWatch, spool_epochs
 from tests.kit.chaos_points import CrashPoint
@@ -91,7 +91,7 @@ def owner_of(point: CrashPoint) -> str:
         return "worker"
     if file.startswith("edge_agent/"):
         return DEVICES[0]
-    room = file.split("/")[1]
+    room = file.split("/")[1].replace("log_server", "log").replace("checkpoints", "bridge")
     assert room in ("bridge", "log"), f"{point.name} in {file}: no process of this chain runs it"
     return room
 

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from edgewater.status import read_status
+from edgewater.system.status_file import read_status
 from tests.faults.chain import Chain, running_chain
 from tests.kit.brokers import Brokers
 from tests.kit.required import requires

@@ -17,10 +17,10 @@ import pyarrow.parquet as pq
 import pytest
 
 import lake
-from deploy.stack.verify import ledger_rows
 from edge_agent.spool.spool import SpoolSettings
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.wire import decode_header
+from edgewater_server.demo.verify import ledger_rows
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from lake.tables.staging import Link

@@ -12,7 +12,7 @@ import pytest
 from tests.faults.crash_scenarios import COVERED_BY, PointsWorld, covered_by, points_world
 from tests.kit.chaos_points import CrashPoint, crash_points, points_in
 from tests.kit.processes import ROOT
-from tests.kit.suites import ALL_KILLS_VARIABLE
+from tools.run_suites import ALL_KILLS_VARIABLE
 
 POINTS = crash_points()
 pytestmark = pytest.mark.timeout(420)

@@ -12,7 +12,7 @@ from collections import Counter
 import pytest
 
 import lake
-from edgewater.status import read_status
+from edgewater.system.status_file import read_status
 from tests.kit.chaos_disk import filled, small_disk
 from tests.kit.required import requires
 from tests.kit.running_stack import Running

@@ -11,19 +11,19 @@ from __future__ import annotations
 import struct
 import zlib
 
-from edge_agent.functions.process_frames import FrameReader, decode_from_function
+from edge_agent.functions.ipc_messages import FrameReader, decode_from_function
 from edgewater import limits
 from edgewater.errors import DecodeError, RejectError, StopError
-from edgewater.protocol import acknowledgements, reports, tables, topics, wire
+from edgewater.protocol import acknowledgements, health_reports, shard_tables, topics, wire
+from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import PartitionDedup
 from lake.query.result import Result
-from stream_jobs.bridge.checkpoints import decode_checkpoint
-from stream_jobs.bridge.dead_letter_records import decode_dead_letter
-from stream_jobs.bridge.mqtt_packets import Packets
+from stream_jobs.checkpoints.records import decode_checkpoint
 from stream_jobs.jobs.arrow_columns import Batch, arrow_table, check_stream_columns
-from stream_jobs.sources.decode import Decoder
-from stream_jobs.worker.batching import Record
+from stream_jobs.mappings.decode import Decoder
+from stream_jobs.mqtt_client.packets import Packets
 from stream_jobs.worker.decoding import Deduplicated, deduplicate
+from stream_jobs.worker.record_buffer import Record
 
 from .engine import Target
 from .known import MAPPINGS, PACKED, only_shows
@@ -88,8 +88,8 @@ def columns(data: bytes) -> object:
 _MESSAGES = (
     acknowledgements.decode_hello,
     acknowledgements.decode_acknowledgement,
-    reports.decode_report,
-    tables.decode_table,
+    health_reports.decode_report,
+    shard_tables.decode_table,
     decode_checkpoint,
     decode_dead_letter,
     decode_from_function,

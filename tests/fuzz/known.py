@@ -8,8 +8,8 @@ from __future__ import annotations
 import unicodedata
 from pathlib import Path
 
-from edgewater.protocol import acknowledgements, reports, tables
-from stream_jobs.sources.declared import read_mappings
+from edgewater.protocol import acknowledgements, health_reports, shard_tables
+from stream_jobs.mappings.config import read_mappings
 
 __all__ = ["MAPPINGS", "MAPPINGS_TEXT", "PACKED", "only_shows"]
 
@@ -51,10 +51,10 @@ _EPOCH = 911_234_005_414_707_205
 PACKED = (
     acknowledgements.encode(acknowledgements.make_hello(b"12345678", (acknowledgements.HeldEpoch(_EPOCH, 5, True),))),
     acknowledgements.encode(acknowledgements.make_acknowledgement(b"12345678", ((_EPOCH, 4),), 1_790_000_000_000_000)),
-    reports.encode_report(
-        reports.make_report(time_us=1, backlog_batches=2, backlog_bytes=3, rows_dropped=4, problem="disk full")
+    health_reports.encode_report(
+        health_reports.make_report(time_us=1, backlog_batches=2, backlog_bytes=3, rows_dropped=4, problem="disk full")
     ),
-    tables.encode_table(tables.first_table(4)),
+    shard_tables.encode_table(shard_tables.first_table(4)),
 )
 
 

@@ -11,18 +11,18 @@ import zlib
 import crc32c
 
 from edgewater.errors import DecodeError, RejectError, StopError
-from lake.transaction.checkpoint import decode_checkpoint, encode_checkpoint
-from lake.transaction.log_state import LogState, Parameters
-from lake.transaction.records import decode_record, encode_record
-from stream_jobs.log.batch_records import check_keys, filter_batch
-from stream_jobs.log.batches import HEADER_BYTES, append_header, parse_header, record_at, validate
-from stream_jobs.log.codec import decode_request
-from stream_jobs.log.codes import ProtocolError
-from stream_jobs.log.index import SparseIndex
-from stream_jobs.log.producers import ProducerTable
-from stream_jobs.log.request_frames import BACKLOG_BYTES, Frames
-from stream_jobs.log.room import Room
-from stream_jobs.log.seal import decode_seal
+from edgewater_server.log_server.batch_records import check_keys, filter_batch
+from edgewater_server.log_server.batches import HEADER_BYTES, append_header, parse_header, record_at, validate
+from edgewater_server.log_server.codec import decode_request
+from edgewater_server.log_server.error_codes import ProtocolError
+from edgewater_server.log_server.index import SparseIndex
+from edgewater_server.log_server.memory_budget import Room
+from edgewater_server.log_server.producers import ProducerTable
+from edgewater_server.log_server.request_frames import BACKLOG_BYTES, Frames
+from edgewater_server.log_server.segment_summary import decode_seal
+from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
+from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.records import decode_record, encode_record
 
 from .engine import Target
 

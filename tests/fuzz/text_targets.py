@@ -10,19 +10,19 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from deploy.stack.status_document import observe
-from deploy.stack.status_values import Observed
-from deploy.stack.status_view import View
-from edge_agent.files.replay_file import ReplayFile
-from edge_agent.files.unit import shown
-from edgewater.cli.settings_cli import declaration
+from edge_agent.file_import.replay_batcher import shown
+from edge_agent.file_import.replay_file import ReplayFile
+from edgewater.cli.settings import declaration
 from edgewater.errors import RejectError, StopError, quoted
-from edgewater.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
-from edgewater.sections import SECTIONS
-from edgewater.settings import load
-from edgewater.table_files import Options
-from edgewater.terminal import escaped, escaped_lines
-from stream_jobs.sources.declared import read_mappings
+from edgewater.file_formats import Options
+from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
+from edgewater.settings.loading import load
+from edgewater.settings.sections import SECTIONS
+from edgewater.text.escaping import escaped, escaped_lines
+from edgewater_server.status.raw_values import Observed
+from edgewater_server.status.report import observe
+from edgewater_server.status.report_text import View
+from stream_jobs.mappings.config import read_mappings
 
 from .engine import Target
 from .known import only_shows

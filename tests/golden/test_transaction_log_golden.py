@@ -10,19 +10,19 @@ import msgspec
 import pytest
 
 import lake
-from edgewater.clock import ManualClock
 from edgewater.errors import StopError
-from lake import layout
+from edgewater.system.clock import ManualClock
 from lake.commits import _Identity
-from lake.transaction.records import RECORD_FORMAT, VERSION, seal
+from lake.stores import paths
+from lake.transaction_log.records import RECORD_FORMAT, VERSION, seal
 from tests.kit.lake_log import AT_US
 from tests.simulation.lake_transaction.sabotages import Edit, Sabotage, sabotaged
 
 GOLDEN = Path(__file__).parent / "transaction-log"
-RECORDS = [layout.transaction_path(number) for number in range(1, 7)]
-CHECKPOINT = layout.checkpoint_path(6)
+RECORDS = [paths.transaction_path(number) for number in range(1, 7)]
+CHECKPOINT = paths.checkpoint_path(6)
 NEWER = {
-    layout.IDENTITY: "lake.json is in version 2 of edgewater-lake",
+    paths.IDENTITY: "lake.json is in version 2 of edgewater-lake",
     RECORDS[5]: "transaction 6 is in version 2 of edgewater-transaction",
     CHECKPOINT: "checkpoint 6 is in version 2 of edgewater-checkpoint",
 }
@@ -42,7 +42,7 @@ def newer(content: bytes) -> bytes:
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
     """The golden lake, in its own folders."""
-    for path in (layout.IDENTITY, *RECORDS, CHECKPOINT):
+    for path in (paths.IDENTITY, *RECORDS, CHECKPOINT):
         target = tmp_path / path
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_bytes(_golden(path))
@@ -66,7 +66,7 @@ def test_the_golden_lake_is_read(root: Path) -> None:
     assert [reason for _, reason in _opened(root)._commits.records()] == [None] * 5 + ["decided"]
 
 
-@pytest.mark.parametrize("path", [layout.IDENTITY, *RECORDS, CHECKPOINT])
+@pytest.mark.parametrize("path", [paths.IDENTITY, *RECORDS, CHECKPOINT])
 def test_every_document_says_its_format_and_version(path: str) -> None:
     """The version is in each of them, and it is the one that is written now."""
     document = msgspec.json.decode(_golden(path))
@@ -77,7 +77,7 @@ def test_every_document_says_its_format_and_version(path: str) -> None:
 def test_the_identity_has_the_bytes_it_was_released_with() -> None:
     """What `lake.open` with `create` writes."""
     identity = _Identity("edgewater-lake", VERSION, "4d" * 16, AT_US, 65_536, 3_600)
-    assert seal(identity) == _golden(layout.IDENTITY)
+    assert seal(identity) == _golden(paths.IDENTITY)
 
 
 @pytest.mark.parametrize("kind", ["lease", "decision", "abort", "publication"])
@@ -113,22 +113,22 @@ def test_a_newer_record_stops_a_lake_that_is_open(root: Path) -> None:
     """Somebody was upgraded while we run: what we know stays readable up to then, and nothing is written after it."""
     here = _opened(root)
     assert here._commits.progress().transaction == 4
-    (root / layout.transaction_path(7)).write_bytes(newer(_golden(RECORDS[4])).replace(b'"number":5', b'"number":7'))
+    (root / paths.transaction_path(7)).write_bytes(newer(_golden(RECORDS[4])).replace(b'"number":5', b'"number":7'))
     with pytest.raises(StopError, match="transaction 7 is damaged"):
         here._commits.progress()
     text = _golden(RECORDS[4])[:-21].replace(b'"version":1,"number":5', b'"version":2,"number":7')
-    (root / layout.transaction_path(7)).write_bytes(text + b',"crc32":"%08x"}\n' % zlib.crc32(text))
+    (root / paths.transaction_path(7)).write_bytes(text + b',"crc32":"%08x"}\n' % zlib.crc32(text))
     for use in (here._commits.progress, here._commits.publish, here.snapshot, here.close):
         with pytest.raises(StopError, match="transaction 7 is in version 2"):
             use()
-    assert not (root / layout.transaction_path(8)).exists()
+    assert not (root / paths.transaction_path(8)).exists()
 
 
 def test_without_the_check_a_newer_record_would_be_guessed_at(root: Path) -> None:
     """Why there is a version: the newer record has all that the old one has, so an old reader would take it."""
     (root / CHECKPOINT).unlink()
     (root / RECORDS[5]).write_bytes(_golden(RECORDS[5], GOLDEN / "newer"))
-    edit = Edit("lake.transaction.records:_check_head", "if head.version > VERSION:", "if False:")
+    edit = Edit("lake.transaction_log.records:_check_head", "if head.version > VERSION:", "if False:")
     with sabotaged(Sabotage("a newer version is refused", (edit,), "")):
         assert _opened(root)._commits.records()[5][0].version == 2
 

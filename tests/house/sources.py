@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-ROOMS = ("edgewater", "edge_agent", "stream_jobs", "lake", "deploy")
+ROOMS = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _MADE = {".git", ".venv", ".cache", "build", "dist", "__pycache__", ".mypy_cache", ".ruff_cache", ".pytest_cache"}
 
 

@@ -13,8 +13,8 @@ KIT_FUNCTIONS = {"until", "ready", "run", "run_bytes", "Product"}
 SHORT_S = 5
 """Outside the kit's functions, a shorter timeout is a pause or is expected to expire."""
 EXEMPT = (
-    "tests/house/light_install.py",
-    "tests/kit/suites.py",
+    "tools/light_install.py",
+    "tools/run_suites.py",
     "tests/released/",
     "tests/property/",
     "tests/simulation/",

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from edge_agent import FunctionKit
+from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS
-from edgewater.cli.running import command_parser
 from tests.house.sources import project_files, relative
-from tests.kit import reference
 from tests.kit.pages import blocks_of
+from tools import reference
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
@@ -22,7 +22,7 @@ _COMMAND = re.compile(rf"(?:^|[`\s/])edgewater ((?:{'|'.join(COMMANDS)})\b[^`\n]
 # Topics of MQTT begin with the same word as the package.
 _TOPICS = r"edgewater/(?:ack|batch|hello|report)\b"
 _PATH = re.compile(
-    rf"`(?!{_TOPICS})((?:edgewater|edge_agent|lake|stream_jobs|deploy|tests|benchmarks|examples)/[\w/.*-]+)`"
+    rf"`(?!{_TOPICS})((?:edgewater|edge_agent|lake|stream_jobs|edgewater_server|deploy|tools|tests|benchmarks|examples)/[\w/.*-]+)`"
 )
 
 

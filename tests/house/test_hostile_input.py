@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 
 from edgewater.protocol.dedup import PartitionDedup
-from stream_jobs.worker.batching import Record
 from stream_jobs.worker.decoding import Deduplicated, deduplicate
+from stream_jobs.worker.record_buffer import Record
 from tests.house.sources import ROOMS, python_files, relative, tree
 
 RUNS_CODE = {
     "edge_agent/functions/loader.py": {"exec"},
-    "stream_jobs/jobs/job_file.py": {"exec"},
+    "stream_jobs/jobs/loader.py": {"exec"},
 }
 """Where code is run on purpose: the loaders run the file that a device's or a lake's owner names on the command
 line."""

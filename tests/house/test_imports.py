@@ -17,9 +17,9 @@ EDGES = {
     # Faust's transport, and its compiled reader of records, which mappings use without loading Faust.
     "aiokafka": {"stream_jobs": 2},
     # The broker, and a client's connection to it: both subclass amqtt's.
-    "amqtt": {"deploy": 2},
+    "amqtt": {"edgewater_server": 2},
     # The extra `ca`.
-    "cryptography": {"deploy": 1},
+    "cryptography": {"edgewater_server": 1},
     "deltalake": {"lake": 1},
     "duckdb": {"lake": 1, "stream_jobs": 1},
     # The extra `s3`.
@@ -29,31 +29,31 @@ EDGES = {
     "faust": {"stream_jobs": 1},
     "mode": {"stream_jobs": 1},
     # The codec of the embedded log, and the one client.
-    "kafka": {"stream_jobs": 2},
-    "paho": {"edge_agent": 1, "stream_jobs": 1, "deploy": 1},
+    "kafka": {"stream_jobs": 1, "edgewater_server": 1},
+    "paho": {"edge_agent": 1, "stream_jobs": 2},
     # The extra `console`: its pages, and its addresses for other programs.
-    "starlette": {"deploy": 2},
-    "uvicorn": {"deploy": 1},
+    "starlette": {"edgewater_server": 2},
+    "uvicorn": {"edgewater_server": 1},
     # The extra `http`: loaded by the process of a WSGI app only.
     "waitress": {"edge_agent": 1},
 }
 """Library -> room -> how many modules there may import it. A room that is not named may not at all."""
 
 NAMED = {
-    "aiokafka": {"stream_jobs/worker/faust_source.py", "stream_jobs/kafka_client/unpacking.py"},
-    "amqtt": {"deploy/broker/embedded_broker.py", "deploy/broker/mqtt_connection.py"},
-    "cryptography": {"deploy/certificates/x509.py"},
+    "aiokafka": {"stream_jobs/worker/faust_source.py", "stream_jobs/kafka_client/fast_decode.py"},
+    "amqtt": {"edgewater_server/mqtt_broker/broker.py", "edgewater_server/mqtt_broker/connection.py"},
+    "cryptography": {"edgewater_server/ca/x509.py"},
     "faust": {"stream_jobs/worker/faust_source.py"},
     "mode": {"stream_jobs/worker/faust_source.py"},
-    "kafka": {"stream_jobs/kafka_client/kafka_python.py", "stream_jobs/log/codec.py"},
+    "kafka": {"stream_jobs/kafka_client/kafka_python.py", "edgewater_server/log_server/codec.py"},
     "obstore": {"lake/stores/object_store.py"},
-    "opentelemetry": {"edgewater/tracing.py"},
+    "opentelemetry": {"edgewater/system/tracing.py"},
     "paho": {
-        "edge_agent/uplink/mqtt.py",
-        "stream_jobs/bridge/paho_client.py",
-        "deploy/broker/client.py",
+        "edge_agent/uplink/mqtt_connection.py",
+        "stream_jobs/mqtt_client/paho_client.py",
+        "stream_jobs/mqtt_client/one_shot.py",
     },
-    "waitress": {"edge_agent/functions/wsgi.py"},
+    "waitress": {"edge_agent/functions/http_server.py"},
 }
 """Where a library's module is fixed by name."""
 
@@ -92,8 +92,8 @@ def test_the_device_imports_its_two_libraries_only() -> None:
 
 
 def test_nobody_imports_the_device() -> None:
-    """stream_jobs, lake and deploy start the agent as a process; what they share with it is edgewater."""
-    for path in python_files("stream_jobs", "lake", "deploy"):
+    """stream_jobs, lake and edgewater_server start the agent as a process; what they share with it is edgewater."""
+    for path in python_files("stream_jobs", "lake", "edgewater_server"):
         for name, line in imports(path):
             assert name.split(".")[0] != "edge_agent", f"{relative(path)}:{line} imports {name}"
 
@@ -116,7 +116,7 @@ def loaded_by(statement: str) -> set[str]:
 @pytest.mark.parametrize("module", ["edge_agent", "edge_agent.agent", "edgewater.cli.main", "edgewater"])
 def test_the_device_loads_no_cloud_library(module: str) -> None:
     """In a fresh interpreter of an environment that has them, the device's modules load none of these libraries."""
-    others = {"stream_jobs", "lake", "deploy", "flask", "opentelemetry", "waitress"}
+    others = {"stream_jobs", "lake", "edgewater_server", "flask", "opentelemetry", "waitress"}
     assert not loaded_by(f"import {module}") & {*CLOUD, *others}
 
 

@@ -21,7 +21,7 @@ _MACHINE = re.compile(
 
 def test_every_file_says_what_it_is() -> None:
     """Each Python file opens with a docstring."""
-    files = python_files(*ROOMS, "tests", "benchmarks", "examples")
+    files = python_files(*ROOMS, "tests", "tools", "benchmarks", "examples")
     assert not [relative(path) for path in files if not ast.get_docstring(tree(path))], "files without a docstring"
 
 
@@ -101,7 +101,7 @@ def test_the_device_depends_on_two_libraries() -> None:
 def test_every_ignored_rule_has_its_reason() -> None:
     """A `noqa`, `type: ignore` or `pragma` names its rule, and the ignores in pyproject.toml carry comments."""
     bare = re.compile(r"#\s*(noqa(?!:)|type:\s*ignore(?!\[))")
-    for path in python_files(*ROOMS, "tests", "benchmarks", "examples"):
+    for path in python_files(*ROOMS, "tests", "tools", "benchmarks", "examples"):
         if path == Path(__file__):
             continue
         for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):

@@ -1,4 +1,5 @@
-"""The embedded log as a process for tests: `python -m stream_jobs.log` on a free port, which a restart keeps.
+"""The embedded log as a process for tests: `python -m edgewater_server.log_server` on a free port, which a
+restart keeps.
 
 **Delivery**: ended by its process id with the `with` block. **Bounds**: each wait has a deadline.
 """
@@ -29,7 +30,7 @@ class LogServer:
     def _command(self) -> list[str]:
         options = {"dir": self.directory / "log", "run_dir": self.run_dir, "port": self.port, **self._settings}
         flags = [part for name, value in options.items() for part in (f"--{name.replace('_', '-')}", str(value))]
-        return python_module("stream_jobs.log", *flags)
+        return python_module("edgewater_server.log_server", *flags)
 
     @property
     def product(self) -> Product:

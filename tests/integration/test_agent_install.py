@@ -14,7 +14,7 @@ from typing import Self
 
 import pytest
 
-from edge_agent.install.layout import system_layout, user_layout
+from edge_agent.install.paths import system_layout, user_layout
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.played_systemd import PlayedSystemd
 from tests.kit.ports import free_port

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 import lake
-from deploy.stack.backup_folder import backups_in
-from deploy.stack.verify import Comparison, compare
-from edgewater.status import StatusFile
+from edgewater.system.status_file import StatusFile
+from edgewater_server.backup.folder import backups_in
+from edgewater_server.demo.verify import Comparison, compare
 from lake.commits import open_commits
 from tests.kit.forked import run
 from tests.kit.lake_rows import landed_rows, readings

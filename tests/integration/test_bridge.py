@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
+from edgewater.protocol.dead_letter_records import decode_dead_letter, partition_for
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic
 from edgewater.protocol.wire import Kind, Reason
-from stream_jobs.bridge.checkpoints import decode_checkpoint
-from stream_jobs.bridge.dead_letter_records import decode_dead_letter, partition_for
-from stream_jobs.bridge.restore import header_of
+from stream_jobs.checkpoints.records import decode_checkpoint
+from stream_jobs.checkpoints.restore import header_of
 from stream_jobs.kafka_client import LogClient
 from tests.kit.bridge_device import ScriptedDevice
 from tests.kit.processes import Product, python_module

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.console.users import set_password
+from edgewater_server.console.users import set_password
 from tests.kit.browser import Browser
 from tests.kit.processes import edgewater
 from tests.kit.required import requires

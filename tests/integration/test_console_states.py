@@ -13,10 +13,10 @@ import pyarrow as pa
 import pytest
 
 import lake
-from deploy.console import users
-from deploy.console.access import Access
-from deploy.stack import status_files
-from edgewater.unmatched_names import UnmatchedName
+from edgewater.settings.unmatched_names import UnmatchedName
+from edgewater_server.console import users
+from edgewater_server.console.auth import Access
+from edgewater_server.status import reader
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from tests.kit.browser import Browser
@@ -88,7 +88,7 @@ def test_the_first_line_says_how_it_is(browser: Browser, tmp_path: Path, monkeyp
         browser.until("document.querySelector('#well').textContent === '1 thing needs a look'")
         assert browser.value("document.querySelector('#needs a').textContent") == "device attic is silent"
         stack.writes = False
-        monkeypatch.setattr(status_files, "_free_bytes", lambda _: 0)
+        monkeypatch.setattr(reader, "_free_bytes", lambda _: 0)
         browser.until("document.querySelector('#needs h3').textContent.includes('is full (0 bytes free)')")
         shown(browser, f"{stack.url}/", "#needs", "make room", PHONE)
         stack.end()

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import lake
+from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS
-from edgewater.cli.running import command_parser
 from tests.kit.lake_rows import readings
 from tests.kit.mistakes import mistake
 from tests.kit.ports import free_port

@@ -9,7 +9,7 @@ import pytest
 
 import lake
 from lake.commits import open_commits
-from stream_jobs.jobs.job_file import load_job
+from stream_jobs.jobs.loader import load_job
 from tests.kit.processes import Product, edgewater
 from tests.kit.wait import until
 from tests.property.test_following import FIRST, expected, parts, result, rows_of, table_of

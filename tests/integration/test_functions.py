@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from edgewater.protocol import wire
-from edgewater.protocol.row_values import rows_of_body
+from edgewater.protocol.batch_to_rows import rows_of_body
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.processes import Product, edgewater

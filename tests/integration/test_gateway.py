@@ -10,10 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from deploy.broker.mqtt_access import Access, rules
-from edgewater.certificates.identity import client_context
-from edgewater.protocol.calls import BODY_BYTES_MAX
-from edgewater.status import read_status
+from edgewater.protocol.call_messages import BODY_BYTES_MAX
+from edgewater.system.status_file import read_status
+from edgewater.tls.identity import client_context
+from edgewater_server.mqtt_broker.acl import Access, rules
 from tests.kit.browser import Browser
 from tests.kit.called_fleet import gateway, port_of
 from tests.kit.certificates import Authority

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from deploy.stack.directory import any_free_ports
+from edgewater_server.status.data_directory import any_free_ports
 from tests.kit.http import HttpCaller, call
 from tests.kit.ports import free_port
 from tests.kit.processes import ROOT, Product, edgewater

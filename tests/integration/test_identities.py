@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from deploy.broker.mosquitto_conf import MosquittoSettings, mosquitto_configuration
-from edge_agent.certificates.enrolling import enroll, renew
-from edgewater.certificates.identity import client_context, holder_of
+from edge_agent.enrollment.client import enroll, renew
 from edgewater.cli.main import main
 from edgewater.errors import StopError
+from edgewater.tls.identity import client_context, holder_of
+from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, mosquitto_configuration
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.ports import free_port, listens
 from tests.kit.processes import Product, edgewater

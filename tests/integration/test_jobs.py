@@ -13,9 +13,9 @@ import pytest
 import lake
 from edgewater.protocol import wire
 from edgewater.protocol.columns import Column, booleans, floats, integers, strings, timestamps
+from edgewater.protocol.dead_letter_records import encode_dead_letter
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, batch_topic
-from stream_jobs.bridge.dead_letter_records import encode_dead_letter
 from tests.kit.bridge_device import ScriptedDevice
 from tests.kit.processes import Product, edgewater, python_module
 from tests.kit.services import embedded_services

@@ -16,7 +16,7 @@ import pytest
 from kafka.coordinator.base import BaseCoordinator
 
 from edgewater.errors import RetryError, StopError
-from edgewater.protocol.tables import first_table
+from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from stream_jobs.kafka_client import (
     LogChangedError,

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.certificates.identity import client_context
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES
+from edgewater.tls.identity import client_context
 from stream_jobs.kafka_client import LogClient, LogProducer
 from tests.kit.certificates import Authority
 from tests.kit.mosquitto import Mosquitto

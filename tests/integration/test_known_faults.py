@@ -12,11 +12,11 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from deploy.broker.mqtt_settings import MqttSettings
-from edgewater.settings import load
-from stream_jobs.log.log_settings import LogSettings
-from stream_jobs.sources.declared import load_mappings
-from stream_jobs.sources.decode import Decoder
+from edgewater.settings.loading import load
+from edgewater_server.log_server.settings import LogSettings
+from edgewater_server.mqtt_broker.settings import MqttSettings
+from stream_jobs.mappings.config import load_mappings
+from stream_jobs.mappings.decode import Decoder
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.processes import Product, edgewater

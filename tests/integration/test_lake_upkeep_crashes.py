@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import lake
-from lake import layout
-from lake.transaction.log_state import LogState
+from lake.stores import paths
+from lake.transaction_log.log_state import LogState
 from tests.kit.lake_keeper import EVENTS_KEPT, ROWS, ClockAhead, append, in_need, keep, keeper
 from tests.kit.lake_kills import Counts, Forks, forks, killed, read_while
 
@@ -71,8 +71,8 @@ def _on_disk(directory: Path) -> set[str]:
 
 
 def _needed(log_state: LogState) -> set[str]:
-    found = {f"{layout.table_folder(name)}/{path}" for name, table in log_state.tables.items() for path in table.files}
-    found |= {f"{layout.table_folder(name)}/{path}" for name, paths in log_state.removed.items() for path in paths}
+    found = {f"{paths.table_folder(name)}/{path}" for name, table in log_state.tables.items() for path in table.files}
+    found |= {f"{paths.table_folder(name)}/{path}" for name, paths in log_state.removed.items() for path in paths}
     return found | {chain.state.base.path for chain in log_state.chains.values() if chain.state.base}
 
 
@@ -136,4 +136,4 @@ def test_a_zombie_in_the_middle_of_a_merge(worn: Path, tmp_path: Path) -> None:
     assert upkeep.report.given_up == 1
     aborted = first._commits._coordinator.view(lambda log_state: set(log_state.aborted))
     assert aborted
-    assert not {layout.staging_of(path) for path in _on_disk(directory)} & aborted
+    assert not {paths.staging_of(path) for path in _on_disk(directory)} & aborted

@@ -13,7 +13,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 
-from stream_jobs.log.segment import AHEAD_BYTES
+from edgewater_server.log_server.segment import AHEAD_BYTES
 from tests.kit.wait import DEADLINE_S, until
 
 from .log_server import LogServer

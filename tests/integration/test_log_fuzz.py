@@ -21,10 +21,10 @@ from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTo
 from kafka.protocol.consumer import JoinGroupRequest, JoinGroupResponse
 from kafka.protocol.producer import ProduceResponse
 
-from stream_jobs.log import codec
-from stream_jobs.log.codec import SUPPORTED
+from edgewater_server.log_server import codec
+from edgewater_server.log_server.codec import SUPPORTED
 from tests.kit.wait import DEADLINE_S, PATIENCE, until
-from tests.unit.log_records import make_batch
+from tests.unit.edgewater_server.log_server.log_records import make_batch
 
 from .log_server import LogServer
 from .log_wire import Wire, fetch, frame, hello, produce, rss_bytes

@@ -10,9 +10,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from edgewater.certificates.identity import client_context
-from edgewater.certificates.tls import secured
 from edgewater.errors import RetryError
+from edgewater.tls.identity import client_context
+from edgewater.tls.sockets import secured
 from stream_jobs.kafka_client import LogClient
 from tests.kit.certificates import Authority
 from tests.kit.mistakes import mistake

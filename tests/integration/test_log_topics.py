@@ -20,10 +20,10 @@ from kafka.admin import (
     ResourceType,
 )  # fmt: skip
 
-from deploy.kafka.configuration import Node
-from deploy.kafka.kafka_cluster import Cluster, KafkaSettings
 from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES
+from edgewater_server.kafka.cluster import Cluster, KafkaSettings
+from edgewater_server.kafka.server_properties import Node
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
 from tests.kit.forked import run
 from tests.kit.processes import edgewater

@@ -14,7 +14,7 @@ from kafka.admin import KafkaAdminClient
 
 from edgewater import limits
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
-from stream_jobs.bridge.bridge_settings import parse_shards
+from stream_jobs.bridge.settings import parse_shards
 from stream_jobs.jobs.default_job import DEFAULT_JOB
 from stream_jobs.kafka_client import LogClient
 from stream_jobs.worker.faust_source import group_of

@@ -13,17 +13,17 @@ from typing import Any
 import pytest
 
 from edgewater.errors import DecodeError
+from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup
+from edgewater.protocol.shard_tables import Table, encode_table
 from edgewater.protocol.sharding import shard_of
-from edgewater.protocol.tables import Table, encode_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.protocol.wire import Kind, decode_columns, encode_marker, message_header
-from stream_jobs.bridge.dead_letter_records import decode_dead_letter
-from stream_jobs.bridge.restore import header_of
+from stream_jobs.checkpoints.restore import header_of
 from stream_jobs.jobs.arrow_columns import arrow_table, batch_of
 from stream_jobs.kafka_client import LogClient, LogProducer
-from stream_jobs.sources.placement import places
-from stream_jobs.sources.sessions import Sessions
+from stream_jobs.mappings.sessions import Sessions
+from stream_jobs.mappings.shard_placement import places
 from tests.kit.forked import run
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient, RawClient

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 
-from edgewater.certificates.identity import client_context
+from edgewater.tls.identity import client_context
 from stream_jobs.kafka_client import TopicReader
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer
 from tests.integration.test_mapping import PARTITIONS, deduplicated, ready, status

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from deploy.broker.mqtt_access import Access, granted, rules
-from deploy.broker.sensor_topics import sensor_rules
-from deploy.certificates.sensor_passwords import add_sensor, mosquitto_passwords, read_sensors
-from edgewater.certificates.identity import client_context
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic, report_topic
+from edgewater.tls.identity import client_context
+from edgewater_server.ca.sensor_passwords import add_sensor, mosquitto_passwords, read_sensors
+from edgewater_server.mqtt_broker.acl import Access, granted, rules
+from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
 from tests.kit.certificates import Authority
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient

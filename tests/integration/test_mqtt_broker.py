@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.broker.mqtt_settings import MqttSettings
+from edgewater_server.mqtt_broker.settings import MqttSettings
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient, RawClient
 from tests.kit.required import requires

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from deploy.broker.mqtt_access import Access, rules
-from edge_agent.uplink.mqtt import Connected, Connection, Disconnected, Event, Received
+from edge_agent.uplink.mqtt_connection import Connected, Connection, Disconnected, Event, Received
 from edgewater.protocol.topics import ack_topic, batch_topic
-from stream_jobs.bridge.broker_connection import MqttConnection
-from stream_jobs.sources.persistent_connection import Arrival, PersistentConnection
+from edgewater_server.mqtt_broker.acl import Access, rules
+from stream_jobs.mqtt_client.connection import MqttConnection
+from stream_jobs.mqtt_client.persistent_session import Arrival, PersistentConnection
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.required import requires

@@ -18,15 +18,15 @@ import pyarrow as pa
 import pytest
 
 import lake
-from edgewater.clock import ManualClock
 from edgewater.errors import RejectError, RetryError, StopError
-from lake import layout
-from lake.cli.lake import add_commands
-from lake.maintenance.compaction import FILES_MIN
-from lake.stores.address import StoreAddress
+from edgewater.system.clock import ManualClock
+from lake.cli.commands import add_commands
+from lake.maintenance.compaction_plan import FILES_MIN
+from lake.stores import paths
+from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from
 from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS_REMOTE
-from lake.transaction.log_state import Parameters
+from lake.transaction_log.log_state import Parameters
 from tests.kit.fault_proxy import FaultProxy, Faults
 from tests.kit.forked import Forked
 from tests.kit.lake_keeper import keep
@@ -278,7 +278,7 @@ def test_the_log_of_a_table_stays_short(place: str, monkeypatch: pytest.MonkeyPa
         for seq in range(COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1):
             here.commit({"readings": readings(1, seq=seq)})
         names = _storage(place).list("tables/readings/_delta_log")
-        assert layout.numbers_in(names) == [COMMITS_BETWEEN_CHECKPOINTS_REMOTE, COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1]
+        assert paths.numbers_in(names) == [COMMITS_BETWEEN_CHECKPOINTS_REMOTE, COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1]
         assert len(here.snapshot().query("FROM readings")) == COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1
 
 

@@ -19,7 +19,7 @@ import lake
 from edgewater.protocol import wire
 from edgewater.protocol.columns import booleans, floats, integers, strings, timestamps
 from edgewater.protocol.wire import Reason, Skipped
-from lake.layout import table_folder
+from lake.stores.paths import table_folder
 from lake.tables.delta import DeltaLog
 from tests.kit.lake_keeper import keep
 from tests.kit.lake_rows import landed_rows

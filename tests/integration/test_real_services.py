@@ -12,8 +12,8 @@ from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import KafkaAdminClient, NewTopic
 from kafka.errors import KafkaError
 
-from deploy.kafka import kafka_cluster as cluster
-from edgewater.status import read_status
+from edgewater.system.status_file import read_status
+from edgewater_server.kafka import cluster
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.required import requires

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from deploy.alarms.messages import Message
-from deploy.alarms.receivers import deliver
-from deploy.alarms.rules import Rules
 from edgewater.errors import EdgewaterError
+from edgewater_server.alarms.config import Rules
+from edgewater_server.alarms.outbox import Message
+from edgewater_server.alarms.receivers import deliver
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaConsumer
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.pages import blocks_of

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from deploy.certificates.sensor_passwords import add_sensor, remove_sensor
 from edge_agent.agent import Connector
-from edge_agent.agent_settings import AgentSettings
-from edge_agent.uplink.mqtt import Connected, Disconnected, Event
+from edge_agent.settings import AgentSettings
+from edge_agent.uplink.mqtt_connection import Connected, Disconnected, Event
+from edgewater_server.ca.sensor_passwords import add_sensor, remove_sensor
 from tests.kit.identities import DAY_S, TestedAuthority
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.ports import free_port

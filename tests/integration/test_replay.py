@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
+from edge_agent.spool.inspection import spool_folders
 from edge_agent.spool.spool import read_ledger
-from edge_agent.spool.view import spool_folders
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_header

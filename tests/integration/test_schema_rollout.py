@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import lake
-from lake.layout import table_folder
+from lake.stores.paths import table_folder
 from tests.kit.plain_readers import READERS, counted
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services, embedded_services

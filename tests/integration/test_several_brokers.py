@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from edge_agent.uplink.mqtt import Connected, Connection, Disconnected, Event
+from edge_agent.uplink.mqtt_connection import Connected, Connection, Disconnected, Event
 from edge_agent.uplink.reconnect import Reconnect
-from edgewater.protocol.balancing import STRATEGIES, parse_endpoints
+from edgewater.protocol.load_balancing import STRATEGIES, parse_endpoints
 from edgewater.protocol.topics import ack_topic
 from tests.integration.test_bridge import _bridge, _check, _drained, _ready, _status
 from tests.integration.test_mapping import deduplicated, mapping, ready, status

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 import lake
-from edgewater.certificates.identity import client_context
-from edgewater.protocol.reports import encode_report, make_report
+from edgewater.protocol.health_reports import encode_report, make_report
 from edgewater.protocol.topics import report_topic
+from edgewater.tls.identity import client_context
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer
 from tests.kit.certificates import Authority
 from tests.kit.forked import run

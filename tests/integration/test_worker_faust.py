@@ -12,15 +12,15 @@ from typing import Any
 import pytest
 from aiokafka import AIOKafkaConsumer
 
-from edgewater.clock import Clock
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES
+from edgewater.system.clock import Clock
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
 from stream_jobs.worker.faust_source import FaustSource
+from stream_jobs.worker.lake_writer import LakeWriter
 from stream_jobs.worker.service import WorkerService
-from stream_jobs.worker.worker_settings import WorkerSettings
-from stream_jobs.worker.writing import LakeWriter
+from stream_jobs.worker.settings import WorkerSettings
 from tests.kit.services import EmbeddedLog
 from tests.kit.wait import DEADLINE_S, PATIENCE, until_async
 from tests.kit.worker_world import Link, MemoryLake, readings_message

@@ -20,7 +20,7 @@ import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
 from edgewater import limits
-from edgewater.protocol import acknowledgements, reports, topics
+from edgewater.protocol import acknowledgements, health_reports, topics
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.wire import Kind, decode_header
 
@@ -38,7 +38,7 @@ class Acknowledger:
         self.accepted: list[bytes] = []
         self.closed: list[tuple[str, int]] = []
         self.hellos = 0
-        self.reports: list[reports.Report] = []
+        self.reports: list[health_reports.Report] = []
         self.messages = 0
         self.rows = 0
         self.answering = True
@@ -85,7 +85,7 @@ class Acknowledger:
         kind, device = topics.device_of(message.topic)
         payload = bytes(message.payload)
         if kind == "report":
-            self.reports.append(reports.decode_report(payload))
+            self.reports.append(health_reports.decode_report(payload))
             return
         with self._lock:
             self._changed.add(device)

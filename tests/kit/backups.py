@@ -14,7 +14,7 @@ import pyarrow as pa
 import pytest
 
 import lake
-from edgewater.cli.running import command_parser
+from edgewater.cli.dispatch import command_parser
 from lake.commits import open_commits
 from lake.tables.staging import Link
 from tests.house.sources import ROOT

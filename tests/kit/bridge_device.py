@@ -16,8 +16,8 @@ import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
 from edgewater.errors import DecodeError
-from edgewater.mqtt_url import parse_mqtt_url
 from edgewater.protocol.acknowledgements import INVITATION, HeldEpoch, decode_acknowledgement, encode, make_hello
+from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic
 from edgewater.protocol.wire import encode_batch

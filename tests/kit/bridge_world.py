@@ -16,11 +16,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from edgewater.clock import ManualClock
 from edgewater.errors import RetryError
 from edgewater.protocol.acknowledgements import HeldEpoch, decode_acknowledgement, encode, make_hello
 from edgewater.protocol.dedup import Outcome, PartitionDedup
-from edgewater.protocol.tables import Table, first_table
+from edgewater.protocol.shard_tables import Table, first_table
 from edgewater.protocol.topics import (
     LOG_BATCHES,
     ack_topic,
@@ -28,10 +27,11 @@ from edgewater.protocol.topics import (
     hello_topic,
 )
 from edgewater.protocol.wire import Kind, encode_batch, encode_close
-from stream_jobs.bridge.bridge_log import BridgeLog
-from stream_jobs.bridge.bridge_settings import BridgeSettings
-from stream_jobs.bridge.restore import header_of
+from edgewater.system.clock import ManualClock
+from stream_jobs.bridge.log_writer import BridgeLog
 from stream_jobs.bridge.service import BridgeService
+from stream_jobs.bridge.settings import BridgeSettings
+from stream_jobs.checkpoints.restore import header_of
 from stream_jobs.kafka_client import Done, LogChangedError, LogRecord
 
 __all__ = ["Crew", "Device", "ModelClient", "ModelLog", "Producer", "ViolationError", "World"]

@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from deploy.broker.client import MqttClient
-from edge_agent.calls.desk import Desk, Served
-from edgewater.protocol.calls import Call, json_reply
+from edge_agent.calls.dispatcher import Desk, Served
+from edgewater.protocol.call_messages import Call, json_reply
+from stream_jobs.mqtt_client.one_shot import MqttClient
 
 from .processes import Product, edgewater
 from .wait import DEADLINE_S, until

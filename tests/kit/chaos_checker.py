@@ -23,10 +23,10 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 import lake
-from deploy.stack.verify import compare
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
-from stream_jobs.bridge.restore import header_of
+from edgewater_server.demo.verify import compare
+from stream_jobs.checkpoints.restore import header_of
 from stream_jobs.kafka_client import LogClient
 
 __all__ = ["End", "LogFacts", "SnapshotWatch", "end_violations", "log_facts", "snapshot_violations", "spool_epochs"]

@@ -21,7 +21,7 @@ from .processes import ROOT
 
 __all__ = ["CrashPoint", "crash_points", "points_in"]
 
-ROOMS = ("edgewater", "edge_agent", "stream_jobs", "lake", "deploy")
+ROOMS = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _POINT = re.compile(r"[a-z_]+\.[a-z_]+")
 _MAY_HAVE_POINTS = re.compile(r'crash_point\(|"[a-z_]+\.[a-z_]+",?\s*\)')
 """A quick look at a text, since parsing all of the source takes seconds."""

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from edgewater.cli.cli_errors import explained
+from edgewater.cli.error_messages import explained
 
 from .failing_files import Call, watched
 from .power_run import Violation, World

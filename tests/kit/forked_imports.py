@@ -6,10 +6,10 @@ import importlib
 import importlib.machinery
 import pkgutil
 
-from lake.pandas_later import pandas_later
+from lake.lazy_imports.deferred_pandas import pandas_later
 
 pandas_later()
-for _package in ("edgewater", "edge_agent", "stream_jobs", "lake", "deploy"):
+for _package in ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server"):
     for _module in pkgutil.walk_packages(importlib.import_module(_package).__path__, f"{_package}."):
         if not _module.name.endswith("__main__"):
             importlib.import_module(_module.name)

@@ -20,13 +20,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from cryptography.x509.oid import NameOID
 
-from deploy.certificates.authority import Authority
-from deploy.certificates.x509 import new_key, public_key_of
-from edge_agent.certificates import enrolling
-from edgewater.certificates.enrolment import Enrol, Granted, Renew, Token, decode, digest_of
-from edgewater.certificates.identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, make_next, replace_file
-from edgewater.certificates.identity_files import adopt as adopt_files
+from edge_agent.enrollment import client
 from edgewater.errors import RejectError, StopError
+from edgewater.tls.enrollment_messages import Enrol, Granted, Renew, Token, decode, digest_of
+from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, make_next, replace_file
+from edgewater.tls.identity_files import adopt as adopt_files
+from edgewater_server.ca.authority import Authority
+from edgewater_server.ca.x509 import new_key, public_key_of
 
 __all__ = ["DAY_S", "LIFE_S", "TestedAuthority", "asked_directly", "request_for", "write_identity"]
 
@@ -54,9 +54,9 @@ def asked_directly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAut
         except RejectError as error:
             raise StopError(str(error)) from None
 
-    monkeypatch.setattr(enrolling, "_ask", ask)
-    monkeypatch.setattr(enrolling, "make_key", new_key)
-    monkeypatch.setattr(enrolling, "make_request", lambda key: request_for(key.read_text()))
+    monkeypatch.setattr(client, "_ask", ask)
+    monkeypatch.setattr(client, "make_key", new_key)
+    monkeypatch.setattr(client, "make_request", lambda key: request_for(key.read_text()))
     monkeypatch.setattr(time, "time", lambda: found.now_s)
     return found
 

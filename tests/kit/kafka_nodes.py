@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-from deploy.kafka.configuration import Node
-from deploy.kafka.kafka_cluster import Cluster, KafkaSettings
 from edgewater.protocol.topics import LOG_BATCHES
+from edgewater_server.kafka.cluster import Cluster, KafkaSettings
+from edgewater_server.kafka.server_properties import Node
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, kafka_errors
 
 from .mosquitto import Mosquitto

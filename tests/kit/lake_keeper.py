@@ -16,13 +16,13 @@ from pathlib import Path
 import pyarrow as pa
 
 import lake
-from edgewater.clock import SystemClock
 from edgewater.errors import FencedError, RetryError
-from lake.maintenance import deleting
-from lake.maintenance.work import Maintenance
+from edgewater.system.clock import SystemClock
+from lake.maintenance import file_deletion
+from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import partials_from
 from lake.tables.staging import Link
-from lake.transaction.coordinator import Coordinator
+from lake.transaction_log.coordinator import Coordinator
 
 from .lake_rows import readings
 
@@ -91,7 +91,7 @@ def in_need(directory: Path) -> None:
 
 def keeper(here: lake.Lake) -> Maintenance:
     """The upkeep of `in_need`'s lake, which looks for files to delete all the time."""
-    deleting.INTERVAL_S = 0.0
+    file_deletion.INTERVAL_S = 0.0
     return here._commits.maintenance(RETENTION_S)
 
 

@@ -24,9 +24,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import lake
-import lake.maintenance.work
-from edgewater import crash
+import lake.maintenance.scheduler
 from edgewater.errors import StopError
+from edgewater.system import crash_points as crash
 
 from . import lake_keeper, lake_writer
 from .processes import ROOT

@@ -7,12 +7,12 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
-from edgewater.clock import ManualClock
 from edgewater.errors import RetryError
+from edgewater.system.clock import ManualClock
 from lake.stores.storage import DirectoryStorage
-from lake.transaction.log import TransactionLog
-from lake.transaction.log_state import LogState, Parameters
-from lake.transaction.records import (
+from lake.transaction_log.log import TransactionLog
+from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.records import (
     RECORD_FORMAT,
     VERSION,
     Abort,

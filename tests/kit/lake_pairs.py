@@ -9,7 +9,7 @@ from typing import Any
 import pyarrow as pa
 
 import lake
-from lake import layout
+from lake.stores import paths
 
 __all__ = ["all_rows", "in_block", "on_disk", "pairs"]
 
@@ -32,7 +32,7 @@ def all_rows(here: lake.Lake, table: str, at: int | None = None) -> list[tuple[A
 
 def on_disk(here: lake.Lake, table: str) -> set[str]:
     """Names of the Parquet files in the table's folder."""
-    return {path.name for path in (Path(here.location) / layout.table_folder(table)).glob("*.parquet")}
+    return {path.name for path in (Path(here.location) / paths.table_folder(table)).glob("*.parquet")}
 
 
 def in_block(here: lake.Lake, work: Callable[[lake.Transaction], object]) -> lake.Transaction:

@@ -15,14 +15,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from edgewater.clock import SystemClock
-from stream_jobs.log.connection import Connection
-from stream_jobs.log.connections import Connections
-from stream_jobs.log.durability import Durability
-from stream_jobs.log.group_coordinator import Coordinator
-from stream_jobs.log.handlers import Broker
-from stream_jobs.log.log_settings import LogSettings
-from stream_jobs.log.store import Store
+from edgewater.system.clock import SystemClock
+from edgewater_server.log_server.connection import Connection
+from edgewater_server.log_server.connection_pool import Connections
+from edgewater_server.log_server.group_commit import Durability
+from edgewater_server.log_server.group_coordinator import Coordinator
+from edgewater_server.log_server.handlers import Broker
+from edgewater_server.log_server.settings import LogSettings
+from edgewater_server.log_server.store import Store
 
 from .wait import DEADLINE_S
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from deploy.broker.mosquitto_conf import MosquittoSettings, mosquitto_configuration
+from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, mosquitto_configuration
 
 from .ports import free_port, listens
 from .required import mosquitto_binary

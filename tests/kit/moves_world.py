@@ -17,21 +17,21 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from edgewater.clock import ManualClock
 from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.shard_tables import Table, counting, encode_table, first_table
 from edgewater.protocol.sharding import shard_of
-from edgewater.protocol.tables import Table, counting, encode_table, first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES, batch_topic, hello_topic
 from edgewater.protocol.wire import Kind
-from stream_jobs.bridge.bridge_log import BridgeLog
-from stream_jobs.bridge.bridge_settings import BridgeSettings
-from stream_jobs.bridge.restore import header_of
+from edgewater.system.clock import ManualClock
+from stream_jobs.bridge.log_writer import BridgeLog
 from stream_jobs.bridge.service import BridgeService
+from stream_jobs.bridge.settings import BridgeSettings
+from stream_jobs.checkpoints.restore import header_of
 from stream_jobs.kafka_client import LogChangedError, LogRecord, record_crc32
-from stream_jobs.worker.batching import Record
 from stream_jobs.worker.decoding import Deduplicated, deduplicate
-from stream_jobs.worker.handover import Handovers
-from stream_jobs.worker.resuming import Partition, read_facts, restore
+from stream_jobs.worker.record_buffer import Record
+from stream_jobs.worker.resume_position import Partition, read_facts, restore
+from stream_jobs.worker.shard_handover import Handovers
 from tests.kit.bridge_world import Crew, Request, ViolationError, WaitingProducer, _NoMqtt
 
 __all__ = ["PARTITIONS", "TABLES_MAX", "MovesWorld"]

@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from deploy.kafka.jars import cache_dir
+from edgewater_server.kafka.jars import cache_dir
 
 from .processes import ROOT
 

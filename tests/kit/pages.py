@@ -29,7 +29,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from deploy.kafka.jars import cache_dir
+from edgewater_server.kafka.jars import cache_dir
 
 from .ports import free_port
 from .typed_commands import typed_commands

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from edge_agent.uplink.mqtt import Connection, SubscriptionAnswered
+from edge_agent.uplink.mqtt_connection import Connection, SubscriptionAnswered
 
 __all__ = ["PlayedConnection"]
 

@@ -18,9 +18,9 @@ from typing import Any, Self
 
 import uvicorn
 
-from deploy.console.app import Console
-from deploy.console.watching import Watch
-from edgewater.status import StatusFile
+from edgewater.system.status_file import StatusFile
+from edgewater_server.console.app import Console
+from edgewater_server.console.status_poller import Watch
 
 __all__ = ["PlayedStack"]
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import socket
 
-from deploy.stack.directory import any_free_ports
+from edgewater_server.status.data_directory import any_free_ports
 
 __all__ = ["free_port", "listens"]
 

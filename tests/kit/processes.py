@@ -23,7 +23,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from edgewater.status import read_status
+from edgewater.system.status_file import read_status
 
 from .forked import Forked
 from .pythons import runs_python

@@ -30,11 +30,11 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
-from lake.query.kept import close_kept
+from lake.query.connection_cache import close_kept
 
 __all__ = ["become", "runs_python"]
 
-_READ_AT_IMPORT = ("edgewater.crash",)
+_READ_AT_IMPORT = ("edgewater.system.crash_points",)
 _FLAGS = frozenset({"-u", "-P"})
 _ARGUMENTS_START, _ARGUMENTS_END = 47, 48
 """Where /proc/PID/stat has them, counted from 0."""

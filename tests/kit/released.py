@@ -13,7 +13,7 @@ import sys
 import zipfile
 from pathlib import Path
 
-from edge_agent.install.program import running_program, write_wheel
+from edge_agent.install.program_files import running_program, write_wheel
 
 from .processes import ROOT, Product, python_module
 from .released_wheels import unpacked_release

@@ -11,7 +11,7 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-from deploy.kafka.jars import cache_dir
+from edgewater_server.kafka.jars import cache_dir
 
 from .processes import ROOT
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from edge_agent.files.replay_file import ReplayFile
-from edgewater.table_files import Options, Plan
+from edge_agent.file_import.replay_file import ReplayFile
+from edgewater.file_formats import Options, Plan
 
 __all__ = ["opened", "reasons", "values", "written"]
 

@@ -13,15 +13,15 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-from edge_agent.agent_settings import AgentSettings
-from edge_agent.files.lanes import Lanes
-from edge_agent.files.run import Replay, ReplayOptions, Result
+from edge_agent.file_import.device_senders import Lanes
+from edge_agent.file_import.replay_run import Replay, ReplayOptions, Result
+from edge_agent.settings import AgentSettings
+from edge_agent.spool.inspection import spool_folders
 from edge_agent.spool.spool import Place, Spool, read_ledger
-from edge_agent.spool.view import spool_folders
-from edge_agent.uplink.intake import Submitted
 from edge_agent.uplink.sender import Sender
-from edgewater.clock import ManualClock
+from edge_agent.uplink.spool_writer import Submitted
 from edgewater.protocol import wire
+from edgewater.system.clock import ManualClock
 
 __all__ = ["Died", "Reading", "Site", "readings_of"]
 

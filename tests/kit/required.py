@@ -21,7 +21,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.kafka.jars import missing_parts
+from edgewater_server.kafka.jars import missing_parts
 
 from .browser import HOW_TO_INSTALL, chromium
 from .moto_server import missing_moto

@@ -125,7 +125,14 @@ class EmbeddedLog(ProductServer):
     def command(self, port: int) -> list[str]:
         """The command line that serves at `port` (0: any)."""
         return python_module(
-            "stream_jobs.log", "--dir", self.directory, "--port", str(port), "--run-dir", self.run_dir, *self._options
+            "edgewater_server.log_server",
+            "--dir",
+            self.directory,
+            "--port",
+            str(port),
+            "--run-dir",
+            self.run_dir,
+            *self._options,
         )
 
     @property

@@ -9,8 +9,8 @@ import itertools
 from pathlib import Path
 
 from edge_agent.spool.spool import NewBatch, Place, Spool, SpoolSettings
-from edgewater.clock import Clock, ManualClock
 from edgewater.protocol import columns, wire
+from edgewater.system.clock import Clock, ManualClock
 
 __all__ = ["DEVICE", "accepted", "batch", "body", "open_spool", "value_of"]
 

@@ -18,7 +18,7 @@ from edgewater.errors import RetryError
 from lake.tables import delta
 from lake.tables.aggregate import partials_from
 from lake.tables.staging import Link
-from lake.transaction import checkpoint
+from lake.transaction_log import checkpoint
 
 from .lake_rows import readings
 

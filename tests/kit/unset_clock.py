@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from edgewater.protocol import wire
-from edgewater.protocol.row_values import rows_of_body
+from edgewater.protocol.batch_to_rows import rows_of_body
 
 __all__ = ["fates"]
 

@@ -16,17 +16,17 @@ from pathlib import Path
 
 from edge_agent.clock.correction import ClockKeeper
 from edge_agent.spool.spool import Spool, SpoolSettings, read_ledger
-from edge_agent.uplink.intake import Submitted
-from edge_agent.uplink.mqtt import Connected, Connection, Disconnected, Event, Received
+from edge_agent.uplink.mqtt_connection import Connected, Connection, Disconnected, Event, Received
 from edge_agent.uplink.reconnect import Reconnect
+from edge_agent.uplink.send_window import Uplink, UplinkSettings
 from edge_agent.uplink.sender import Sender
-from edge_agent.uplink.uplink import Uplink, UplinkSettings
+from edge_agent.uplink.spool_writer import Submitted
 from edgewater import limits
-from edgewater.clock import Clock, ManualClock
 from edgewater.protocol import acknowledgements
-from edgewater.protocol.balancing import parse_endpoints
 from edgewater.protocol.dedup import Outcome, PartitionDedup
+from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.wire import Kind, decode_header
+from edgewater.system.clock import Clock, ManualClock
 from tests.kit.played_connection import PlayedConnection
 from tests.kit.spooled import DEVICE, batch
 

@@ -17,9 +17,9 @@ from edgewater.errors import FencedError, RetryError
 from edgewater.protocol import wire
 from edgewater.protocol.columns import dictionary, floats, timestamps
 from edgewater.protocol.names import new_epoch
-from edgewater.protocol.tables import Table, first_table
+from edgewater.protocol.shard_tables import Table, first_table
 from stream_jobs.kafka_client import record_crc32
-from stream_jobs.worker.batching import Record
+from stream_jobs.worker.record_buffer import Record
 
 __all__ = [
     "ALL_MINE",

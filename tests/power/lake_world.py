@@ -11,7 +11,7 @@ import pyarrow as pa
 from pyarrow import parquet
 
 import lake
-from edgewater.clock import ManualClock
+from edgewater.system.clock import ManualClock
 from lake import Lake
 from lake.tables.staging import Link
 from tests.kit.lake_rows import readings

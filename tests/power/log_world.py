@@ -10,14 +10,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from stream_jobs.log.codes import ProtocolError
-from stream_jobs.log.durability import Durability, sync_job
-from stream_jobs.log.log_settings import LogSettings
-from stream_jobs.log.maintenance import Upkeep
-from stream_jobs.log.partition import Partition
-from stream_jobs.log.store import Store
-from tests.unit.log_compacting import Clock, Kept, read_all
-from tests.unit.log_records import make_batch
+from edgewater_server.log_server.error_codes import ProtocolError
+from edgewater_server.log_server.group_commit import Durability, sync_job
+from edgewater_server.log_server.maintenance import Upkeep
+from edgewater_server.log_server.partition import Partition
+from edgewater_server.log_server.settings import LogSettings
+from edgewater_server.log_server.store import Store
+from tests.unit.edgewater_server.log_server.log_compacting import Clock, Kept, read_all
+from tests.unit.edgewater_server.log_server.log_records import make_batch
 
 __all__ = ["LogWorld"]
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from edge_agent.spool.spool import Place, Spool, SpoolSettings
-from edgewater.clock import ManualClock
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
+from edgewater.system.clock import ManualClock
 from tests.kit.spooled import DEVICE, batch, value_of
 
 __all__ = ["SpoolWorld"]

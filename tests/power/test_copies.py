@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 import lake
-from deploy.stack.verify import ledger_rows
-from edgewater.status import read_status
+from edgewater.system.status_file import read_status
+from edgewater_server.demo.verify import ledger_rows
 from tests.faults.chain import Chain, running_chain
 from tests.kit.processes import Product
 from tests.kit.services import embedded_services

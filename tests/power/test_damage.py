@@ -13,20 +13,20 @@ from pathlib import Path
 import pytest
 
 from edge_agent.spool_file import FILE_NAME
-from edgewater.clock import ManualClock
 from edgewater.errors import DecodeError, EdgewaterError, StopError
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind, Reason
-from lake import layout
+from edgewater.system.clock import ManualClock
+from edgewater_server.log_server.batches import checksum, parse_header, validate
+from lake.stores import paths
 from lake.stores.storage import DirectoryStorage
-from lake.transaction.checkpoint import encode_checkpoint
-from lake.transaction.log import TransactionLog
-from lake.transaction.log_state import LogState, Parameters
-from lake.transaction.records import decode_record
-from stream_jobs.log.batches import checksum, parse_header, validate
+from lake.transaction_log.checkpoint import encode_checkpoint
+from lake.transaction_log.log import TransactionLog
+from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.records import decode_record
 from tests.kit.lake_log import AT_US, decision, open_log
 from tests.kit.spooled import accepted, batch, open_spool, value_of
-from tests.unit.log_records import make_batch, make_partition, sync
+from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition, sync
 
 FLIPS = 1000
 BATCHES = 60
@@ -296,14 +296,14 @@ def _transactions(directory: Path) -> LogState:
     for number in range(6):
         log.add(lambda _, number=number: decision(f"s{number}", adds=(f"f{number}",)), "test")
     storage = DirectoryStorage(directory)
-    storage.create(layout.checkpoint_path(3), encode_checkpoint(_folded(directory, 3)), "test")
+    storage.create(paths.checkpoint_path(3), encode_checkpoint(_folded(directory, 3)), "test")
     return log.refresh()
 
 
 def _folded(directory: Path, through: int) -> LogState:
     log_state = LogState(Parameters())
     for number in range(1, through + 1):
-        content = (directory / layout.transaction_path(number)).read_bytes()
+        content = (directory / paths.transaction_path(number)).read_bytes()
         log_state.apply(decode_record(content, number))
     return log_state
 
@@ -313,7 +313,7 @@ def test_damage_in_the_transaction_log_is_refused(disks: Path, seed: int) -> Non
     whole = encode_checkpoint(_transactions(disks / "lake"))
     generator = random.Random(seed)
     records = sorted((disks / "lake" / "transactions").rglob("*.json"))
-    last = disks / "lake" / layout.transaction_path(6)
+    last = disks / "lake" / paths.transaction_path(6)
     torn = [(last, last.read_bytes()[:cut]) for cut in range(len(last.read_bytes()))]
     flips = [(path := generator.choice(records), _flipped(path.read_bytes(), generator)) for _ in range(FLIPS)]
     fates: Counter[str] = Counter()

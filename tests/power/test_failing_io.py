@@ -18,8 +18,8 @@ from pyarrow import parquet
 
 import lake
 from edgewater.errors import EdgewaterError, RetryError
-from stream_jobs.log.catalog import Catalog
-from stream_jobs.log.codes import ProtocolError
+from edgewater_server.log_server.catalog import Catalog
+from edgewater_server.log_server.error_codes import ProtocolError
 from tests.kit.failing_files import Call, watched
 from tests.kit.failing_run import Tally, check_text, fail_each_call, shown
 from tests.kit.lake_rows import readings

@@ -16,11 +16,11 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
+from edgewater_server.log_server.catalog import CommittedOffset, Offsets
 from lake.stores.storage import DirectoryStorage
 from lake.tables.delta import DeltaLog, files_at
 from lake.tables.schema import columns_of
-from lake.transaction.records import Change, File
-from stream_jobs.log.catalog import CommittedOffset, Offsets
+from lake.transaction_log.records import Change, File
 from tests.kit.failing_files import Call, watched
 from tests.kit.power_disk import PowerDisk, mixed
 from tests.kit.power_run import Outcome, World, run, seeds_until_found
@@ -40,12 +40,14 @@ HARMLESS = {
     "sqlite offsets.sqlite-wal (folder)": _NOT_PROMISED,
     # SQLite's own guarantee: it syncs the log before a checkpoint, which some runs of these worlds come to.
     "sqlite offsets.sqlite-wal (file)": _NOT_PROMISED,
-    "stream_jobs.log.seal:store_seal (file)": "a torn seal is found by its checksum; its producers are not modelled",
-    "stream_jobs.log.compaction:rewrite (folder)": "the sync after the rename covers the same names",
-    "stream_jobs.log.recovery:_remove (folder)": _BETWEEN,
-    "stream_jobs.log.recovery:_set_aside (folder)": _BETWEEN,
-    "stream_jobs.log.store:Store.__init__ (folder)": _BETWEEN,
-    "stream_jobs.log.store:Store.remove_doomed (folder)": _BETWEEN,
+    "edgewater_server.log_server.segment_summary:store_seal (file)": (
+        "a torn seal is found by its checksum; its producers are not modelled"
+    ),
+    "edgewater_server.log_server.compaction:rewrite (folder)": "the sync after the rename covers the same names",
+    "edgewater_server.log_server.recovery:_remove (folder)": _BETWEEN,
+    "edgewater_server.log_server.recovery:_set_aside (folder)": _BETWEEN,
+    "edgewater_server.log_server.store:Store.__init__ (folder)": _BETWEEN,
+    "edgewater_server.log_server.store:Store.remove_doomed (folder)": _BETWEEN,
 }
 """Syncs whose absence breaks no promise that these worlds can see, and why."""
 

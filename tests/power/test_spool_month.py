@@ -17,9 +17,9 @@ import pytest
 from edge_agent.spool.overflow import POLICIES
 from edge_agent.spool.spool import NewBatch, Place, Spool, SpoolSettings
 from edge_agent.spool_file import FILE_NAME, WAL_BYTES
-from edgewater.clock import ManualClock
 from edgewater.errors import RetryError
 from edgewater.protocol.dedup import PartitionDedup
+from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker.step import Phases, run_step
 from tests.kit.spooled import DEVICE, body

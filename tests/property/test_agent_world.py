@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from edge_agent.spool.spool import SpoolSettings
-from edge_agent.uplink.intake import Submitted
-from edge_agent.uplink.uplink import Uplink
+from edge_agent.uplink.send_window import Uplink
+from edge_agent.uplink.spool_writer import Submitted
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
 from tests.kit.spooled import batch, value_of

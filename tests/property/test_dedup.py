@@ -13,9 +13,9 @@ from edgewater.errors import RejectError
 from edgewater.protocol import wire
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.names import new_epoch
-from edgewater.protocol.pieces import joined
+from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.sharding import shard_of
-from edgewater.protocol.tables import first_table
+from edgewater.protocol.state_deltas import joined
 from edgewater.protocol.wire import Kind, Reason, decode_header, encode_marker
 
 TABLE = tuple(0 for _ in range(limits.SHARDS))

@@ -15,12 +15,12 @@ import pytest
 
 import lake
 from edgewater import Job
-from edgewater.clock import SystemClock
 from edgewater.errors import RetryError
+from edgewater.system.clock import SystemClock
 from lake.commits import open_commits
 from lake.tables.schema import READINGS
-from stream_jobs.following.follower import Follower
-from stream_jobs.jobs.keyed import OF_ROW
+from stream_jobs.jobs.keyed_state import OF_ROW
+from stream_jobs.stateful.runner import Follower
 
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 

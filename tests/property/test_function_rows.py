@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from edge_agent.functions.returned_rows import collector
-from edge_agent.functions.table_rows import TableCollector
+from edge_agent.functions.readings_collector import collector
+from edge_agent.functions.table_collector import TableCollector
 from edge_agent.functions.topic_filter import check_filter, matches
 from edgewater import limits
 from edgewater.errors import RejectError
 from edgewater.protocol import wire
-from edgewater.protocol.row_values import rows_of_body
+from edgewater.protocol.batch_to_rows import rows_of_body
 
 TS = 1_700_000_000_000_000
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

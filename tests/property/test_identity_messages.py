@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deploy.certificates.x509 import Signer, key_in_request, new_authority, new_key, public_key_of
-from edgewater.certificates.certificate import Holder, read_holder
-from edgewater.certificates.enrolment import Enrol, Granted, Token, decode
 from edgewater.errors import DecodeError
+from edgewater.tls.certificate import Holder, read_holder
+from edgewater.tls.enrollment_messages import Enrol, Granted, Token, decode
+from edgewater_server.ca.x509 import Signer, key_in_request, new_authority, new_key, public_key_of
 from tests.kit.identities import request_for
 
 NOW_S = 1_800_000_000

@@ -14,10 +14,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import lake
-from edgewater.clock import ManualClock
-from lake.maintenance import compaction, deleting
-from lake.maintenance.compaction import FILES_MIN, GROWTH, FileFacts, Limits, to_merge
-from lake.maintenance.vacuum import condemned
+from edgewater.system.clock import ManualClock
+from lake.maintenance import compaction_plan, file_deletion
+from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileFacts, Limits, to_merge
+from lake.maintenance.vacuum_plan import condemned
 from lake.tables.aggregate import partials_from
 from tests.kit.lake_keeper import keep
 from tests.kit.lake_log import AT_US, HandmadeLog, decision, lease, staging
@@ -58,7 +58,7 @@ def test_a_merge_keeps_its_limits(files: list[tuple[int, int]]) -> None:
     chosen = to_merge(facts, Limits(4000, 3000))
     assert sum(file.size for file in chosen) <= 4000
     assert sum(file.rows for file in chosen) <= 3000
-    assert not chosen or FILES_MIN <= len(chosen) <= compaction.INPUTS_MAX
+    assert not chosen or FILES_MIN <= len(chosen) <= compaction_plan.INPUTS_MAX
     assert len({file.path for file in chosen}) == len(chosen)
 
 
@@ -184,9 +184,9 @@ class World:
 @pytest.mark.parametrize("seed", range(2))
 def test_rows_and_pinned_snapshots_survive_upkeep(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Appends, orphans, merges, retention, deletions and hours that pass, in any order."""
-    monkeypatch.setattr(compaction, "FILES_MIN", 3)
-    monkeypatch.setattr(compaction, "GROWTH", 2)
-    monkeypatch.setattr(deleting, "INTERVAL_S", 0.0)
+    monkeypatch.setattr(compaction_plan, "FILES_MIN", 3)
+    monkeypatch.setattr(compaction_plan, "GROWTH", 2)
+    monkeypatch.setattr(file_deletion, "INTERVAL_S", 0.0)
     world = World(tmp_path / "lake", seed)
     world.append()
     world.orphan()

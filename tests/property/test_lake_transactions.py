@@ -16,13 +16,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from edgewater.clock import ManualClock
 from edgewater.errors import FencedError, RetryError
-from lake.transaction import checkpoint, coordinator
-from lake.transaction.coordinator import Coordinator
-from lake.transaction.log import TransactionLog
-from lake.transaction.log_state import LogState, Parameters
-from lake.transaction.records import Change, Column, Decision, File, Link, State
+from edgewater.system.clock import ManualClock
+from lake.transaction_log import checkpoint, coordinator
+from lake.transaction_log.coordinator import Coordinator
+from lake.transaction_log.log import TransactionLog
+from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.records import Change, Column, Decision, File, Link, State
 from tests.kit.lake_log import AT_US, COLUMNS, MemoryStorage, staging
 
 TABLES = ("a", "b")

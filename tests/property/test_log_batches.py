@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
-from stream_jobs.log.batches import HEADER_BYTES, append_header, checksum, parse_header, record_at, validate
-from stream_jobs.log.codes import ProtocolError
-from stream_jobs.log.index import SparseIndex
-from tests.unit.log_records import make_batch
+from edgewater_server.log_server.batches import HEADER_BYTES, append_header, checksum, parse_header, record_at, validate
+from edgewater_server.log_server.error_codes import ProtocolError
+from edgewater_server.log_server.index import SparseIndex
+from tests.unit.edgewater_server.log_server.log_records import make_batch
 
 BATCH = make_batch([b"one", b"two", b"three"], producer=5, epoch=0, sequence=0, timestamps=[10, 30, 20])
 

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
-from stream_jobs.log.request_frames import BACKLOG_BYTES, PIECE_BYTES, Frames
-from stream_jobs.log.room import Room
+from edgewater_server.log_server.memory_budget import Room
+from edgewater_server.log_server.request_frames import BACKLOG_BYTES, PIECE_BYTES, Frames
 
 ALLOWED = 600_000
 SIZES = st.one_of(

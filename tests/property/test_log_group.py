@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from stream_jobs.log.codes import Code
-from stream_jobs.log.group import Group, Joining, JoinReply, Replies, State
+from edgewater_server.log_server.consumer_group import Group, Joining, JoinReply, Replies, State
+from edgewater_server.log_server.error_codes import Code
 
 SESSION_S, REBALANCE_S = 5.0, 8.0
 CLIENTS = 4

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from stream_jobs.log.batches import parse_header, validate
-from stream_jobs.log.partition import Partition
-from stream_jobs.log.segment import AHEAD_BYTES, segment_path
-from tests.unit.log_records import make_batch, make_partition, sync
+from edgewater_server.log_server.batches import parse_header, validate
+from edgewater_server.log_server.partition import Partition
+from edgewater_server.log_server.segment import AHEAD_BYTES, segment_path
+from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition, sync
 
 SEGMENT_BYTES = 4096
 

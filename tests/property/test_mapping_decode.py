@@ -15,17 +15,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from edgewater.clock import ManualClock
 from edgewater.errors import DecodeError
 from edgewater.protocol.wire import decode_columns, decode_header
+from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.arrow_columns import Batch, arrow_table
-from stream_jobs.sources import batch_rows, kafka_mapping
-from stream_jobs.sources.collector import Collector, Numbers
-from stream_jobs.sources.declared import read_mappings
-from stream_jobs.sources.decode import READINGS_MAX, Decoder, Item
-from stream_jobs.sources.intake import DeadLetters, Intake
-from stream_jobs.sources.mapping_settings import MappingSettings
-from stream_jobs.sources.pubacks import Taken
+from stream_jobs.mappings import batch_rows, kafka_source
+from stream_jobs.mappings.collector import Collector, Numbers
+from stream_jobs.mappings.config import read_mappings
+from stream_jobs.mappings.decode import READINGS_MAX, Decoder, Item
+from stream_jobs.mappings.message_handler import DeadLetters, Intake
+from stream_jobs.mappings.pubacks import Taken
+from stream_jobs.mappings.settings import MappingSettings
 from tests.fuzz.known import MAPPINGS
 
 NAMES = st.sampled_from(["a", "b", "x", "y", "t", "id", "state", "Time", "last_seen", "", "ü", "\ud800", "x.y"])
@@ -136,8 +136,8 @@ def test_records_that_are_alike_give_the_same_batches(rule, seed, monkeypatch):
     device = "" if "device" in rule else 'device = "{1}"'
     (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\nkafka = "s"\n{device}\n{rule}')
     generator, records, at_once = random.Random(seed), [], []
-    monkeypatch.setattr(kafka_mapping, "ALIKE_RECORDS", 4)
-    monkeypatch.setattr(kafka_mapping, "CHUNK_BYTES_MAX", 30_000)
+    monkeypatch.setattr(kafka_source, "ALIKE_RECORDS", 4)
+    monkeypatch.setattr(kafka_source, "CHUNK_BYTES_MAX", 30_000)
     monkeypatch.setattr(batch_rows, "_FULL_BYTES", generator.choice((700, 100_000)))
     usual = {} if device else {'"b"': ['"d1"', '"d 2"', '"d-2"']}
     for _ in range(60):
@@ -156,7 +156,7 @@ def test_records_that_are_alike_give_the_same_batches(rule, seed, monkeypatch):
         monkeypatch.setattr(Intake, "take_alike", take_alike)
         clock, said, heard, found, left = ManualClock(), [], [], [], records
         intake = Intake(mapping, 65536, clock, said.append, DeadLetters(clock, said.append), heard.append)
-        with closing(kafka_mapping.KafkaMapping(intake, MappingSettings(batch_rows_max=50), clock, print)) as reading:
+        with closing(kafka_source.KafkaMapping(intake, MappingSettings(batch_rows_max=50), clock, print)) as reading:
             while left:
                 taken, batches, letters = reading._decoded(left, 5, "session")
                 found.append((taken, [(one.stream, one.body, one.bytes) for one in batches], letters))

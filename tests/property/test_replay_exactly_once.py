@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from edge_agent.files import run as run_module
-from edge_agent.files import unit
+from edge_agent.file_import import replay_batcher
+from edge_agent.file_import import replay_run as run_module
 from tests.kit.replay_world import Died, Reading, Site
 
 ROWS = st.lists(
@@ -31,9 +31,9 @@ DEATHS = st.lists(st.tuples(st.integers(1, 6), st.booleans()), max_size=3)
 def small_units() -> Iterator[None]:
     """Few readings a unit, few devices at once: many transactions and passes in a small file."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(unit, "READINGS_FULL", 4)
+        patch.setattr(replay_batcher, "READINGS_FULL", 4)
         patch.setattr(run_module, "READINGS_FULL", 4)
-        patch.setattr(unit, "LETTERS_FULL", 2)
+        patch.setattr(replay_batcher, "LETTERS_FULL", 2)
         patch.setattr(run_module, "LANES_MAX", 3)
         yield
 

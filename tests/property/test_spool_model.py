@@ -13,9 +13,9 @@ import pytest
 from edge_agent.spool.overflow import POLICIES
 from edge_agent.spool.spool import Place, Spool, SpoolSettings
 from edge_agent.spool_file import FILE_NAME
-from edgewater.clock import ManualClock
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
+from edgewater.system.clock import ManualClock
 from tests.kit.spooled import DEVICE, batch, value_of
 
 ROUNDS = 8

@@ -10,13 +10,13 @@ import pytest
 from deltalake import DeltaTable
 
 from edgewater import Job
-from edgewater.clock import ManualClock
+from edgewater.system.clock import ManualClock
 from edgewater.testing import JobKit
-from lake import layout
-from lake.changes.transaction import transact
 from lake.commits import open_commits
-from stream_jobs.following.follower import Follower
+from lake.stores import paths
+from lake.user_transactions.transaction import transact
 from stream_jobs.jobs.queries import QueryError, check_queries
+from stream_jobs.stateful.runner import Follower
 from tests.property.test_following import FIRST, table_of
 
 HOURS = "SELECT time_bucket(INTERVAL '1 hour', ts) AS start, sum(value) AS total FROM readings GROUP BY ALL"
@@ -76,7 +76,7 @@ def world(tmp_path):
 )
 def test_any_order_and_any_restart(world, tmp_path, monkeypatch, window, first, seed):
     """Late rows, nulls, NaN, and results that HAVING takes back; read as other programs do."""
-    monkeypatch.setattr("stream_jobs.following.stored_windows.SPAN_ROWS", 8)
+    monkeypatch.setattr("stream_jobs.stateful.materialized_windows.SPAN_ROWS", 8)
     query = f"""SELECT device, time_bucket({window}) AS start, sum(value) AS total, count(*) AS n FROM readings r
         GROUP BY ALL HAVING n <> 3"""
     chance = random.Random(seed)
@@ -94,7 +94,7 @@ def test_any_order_and_any_restart(world, tmp_path, monkeypatch, window, first, 
     def plain(rows):
         return sorted((row["device"], row["start"], str(row["total"]), row["n"]) for row in rows.to_pylist())
 
-    files = DeltaTable(tmp_path / layout.table_folder("sums")).file_uris()
+    files = DeltaTable(tmp_path / paths.table_folder("sums")).file_uris()
     assert plain(pq.read_table(files)) == plain(world.here.snapshot().query(query).arrow())
     assert not world.failing()
 

@@ -16,7 +16,7 @@ import lake
 from edgewater.protocol import wire
 from edgewater.protocol.columns import Column, booleans, floats, integers, strings, timestamps
 from edgewater.protocol.dedup import PartitionDedup
-from stream_jobs.jobs.appends import Appends
+from stream_jobs.jobs.append_buffer import Appends
 from stream_jobs.jobs.default_job import job
 from stream_jobs.worker.step import Phases, run_step
 from tests.kit.worker_world import ALL_MINE, epoch, records_of

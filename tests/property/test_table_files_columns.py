@@ -11,12 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from edgewater.errors import StopError
-from edgewater.table_files import Options, Plan, Question, plan_of, planning, reading, records, survey
-from edgewater.table_files.blocks import blocks
-from edgewater.table_files.fast_columns import columns_of
-from edgewater.table_files.plan import Position, TimePlan
-from edgewater.table_files.reading import batches
-from edgewater.table_files.times import Times
+from edgewater.file_formats import Options, Plan, Question, column_profile, plan_of, planner, reader, row_readers
+from edgewater.file_formats.blocks import blocks
+from edgewater.file_formats.csv_fast_path import columns_of
+from edgewater.file_formats.plan import Position, TimePlan
+from edgewater.file_formats.reader import batches
+from edgewater.file_formats.timestamp_parser import Times
 
 START = datetime(2024, 10, 26, 20, 15)  # noqa: DTZ001 - the files say no zone
 FORMS = ("%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S.%fZ", "%d.%m.%Y;%H:%M:%S", "%m/%d/%Y %H:%M", "%Y-%m-%dT%H:%M:%S+02:00")
@@ -90,17 +90,17 @@ def test_a_file_says_the_same_in_columns_and_in_rows(tmp_path, monkeypatch, seed
     path.write_bytes(written(draw))
     options = Options(timezone=draw.choice(("", "Europe/Berlin")), date_order=draw.choice(("", "mdy")))
     small = functools.partial(blocks, size=draw.choice((50, 1000)))
-    monkeypatch.setattr(survey, "blocks", small)
-    monkeypatch.setattr(planning, "blocks", small)
+    monkeypatch.setattr(column_profile, "blocks", small)
+    monkeypatch.setattr(planner, "blocks", small)
     in_columns = told(path, options)
 
     def no_time(*_, **__):
         raise ValueError
 
-    monkeypatch.setattr(records, "columns_of", lambda *_: None)
+    monkeypatch.setattr(row_readers, "columns_of", lambda *_: None)
     monkeypatch.setattr(Times, "_by_minutes", no_time)
-    monkeypatch.setattr(planning._FirstGuess, "add", lambda *_: None)
-    monkeypatch.setattr(reading, "_plain_numbers", lambda *_: None)
+    monkeypatch.setattr(planner._FirstGuess, "add", lambda *_: None)
+    monkeypatch.setattr(reader, "_plain_numbers", lambda *_: None)
     assert in_columns == told(path, options)
 
 
@@ -110,7 +110,7 @@ def test_clean_files_are_read_in_columns(tmp_path, monkeypatch):
     path.write_text("time,a\n" + "".join(f'"2024-10-26 20:{at:02}:00",{at}\r\n' for at in range(60)))
     plan = plan_of(path)
     assert isinstance(plan, Plan)
-    monkeypatch.setattr(records, "_csv_chunk", None)
+    monkeypatch.setattr(row_readers, "_csv_chunk", None)
     assert [batch.rows for batch in plan.rows(path)] == [60]
 
 
@@ -121,7 +121,7 @@ def test_later_rows_decide_how_times_are_read(tmp_path, monkeypatch):
     path.write_text("date,time,a\n" + "".join(f"2024-03-13,{clock},{at}\n" for at, clock in enumerate(clocks)))
     plan = plan_of(path)
     assert plan.last_us % 86_400_000_000 == 9 * 3_600_000_000
-    monkeypatch.setattr(survey, "blocks", functools.partial(blocks, size=2))
+    monkeypatch.setattr(column_profile, "blocks", functools.partial(blocks, size=2))
     assert plan_of(path) == plan
 
 

@@ -12,13 +12,13 @@ import msgspec
 import pytest
 
 from edge_agent.clock.correction import ClockKeeper, keeper_for, release
-from edge_agent.clock.judgement import EARLIEST_US, Evidence
-from edge_agent.clock.machine import boot_of
+from edge_agent.clock.sync_check import EARLIEST_US, Evidence
+from edge_agent.clock.system_clock import boot_of
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
-from edge_agent.uplink.intake import Submitted
-from edgewater.clock import Clock
+from edge_agent.uplink.spool_writer import Submitted
 from edgewater.protocol import columns, wire
-from edgewater.protocol.row_values import rows_of_body
+from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.system.clock import Clock
 from tests.kit.spooled import open_spool
 from tests.kit.unset_clock import fates
 from tests.kit.uplink_world import Device, World

@@ -5,10 +5,10 @@ from __future__ import annotations
 import tarfile
 from pathlib import Path
 
-from edgewater.clock import SystemClock
-from stream_jobs.following.follower import Follower
+from edgewater.system.clock import SystemClock
+from stream_jobs.stateful.runner import Follower
 from tests.property.test_following import made_job
-from tests.unit.test_alarms import HOT, Stack, readings
+from tests.unit.edgewater_server.alarms.test_service import HOT, Stack, readings
 
 
 def test_an_open_alarm_and_a_memory_go_on(tmp_path: Path) -> None:

@@ -18,11 +18,11 @@ from typing import Any
 import httpx2
 import pytest
 
-from deploy.gateway.rules import read_rules
+from edgewater.cli.dispatch import command_parser, top_parser
 from edgewater.cli.main import COMMANDS, main
-from edgewater.cli.running import command_parser, top_parser
-from edgewater.sections import declaration
-from edgewater.settings import load
+from edgewater.settings.loading import load
+from edgewater.settings.sections import declaration
+from edgewater_server.gateway.call_rules import read_rules
 from tests.kit import forked
 from tests.kit.processes import Product, edgewater
 from tests.kit.running_stack import Running

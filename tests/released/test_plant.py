@@ -23,9 +23,9 @@ from deltalake import DeltaTable
 
 import edgewater as public
 from edgewater.cli.main import main
-from edgewater.protocol.row_values import rows_of_body
+from edgewater.protocol.batch_to_rows import rows_of_body
 from edgewater.protocol.wire import batch_body, decode_header
-from edgewater.status import StatusFile
+from edgewater.system.status_file import StatusFile
 from lake import Lake
 from lake.commits import open_commits
 from lake.tables.schema import READINGS

@@ -16,12 +16,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 
 import lake
-from deploy.certificates.authority import Authority
-from edgewater.certificates.enrolment import digest_of
-from edgewater.certificates.identity import client_context, holder_of, server_context
-from edgewater.clock import ManualClock
-from edgewater.protocol.row_values import rows_of_body
+from edgewater.protocol.batch_to_rows import rows_of_body
 from edgewater.protocol.wire import batch_body, decode_header
+from edgewater.system.clock import ManualClock
+from edgewater.tls.enrollment_messages import digest_of
+from edgewater.tls.identity import client_context, holder_of, server_context
+from edgewater_server.ca.authority import Authority
 from tests.kit import forked
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import EmbeddedLog

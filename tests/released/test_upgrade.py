@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from packaging.version import Version
 
-from edge_agent.install.layout import Layout, user_layout
-from edgewater.protocol.row_values import rows_of_body
+from edge_agent.install.paths import Layout, user_layout
+from edgewater.protocol.batch_to_rows import rows_of_body
 from edgewater.protocol.wire import batch_body, decode_header
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.played_systemd import PlayedSystemd

@@ -3,7 +3,7 @@ nanoseconds in the file CHAOS_CLOCK (8 bytes, little-endian), which may change a
 does it. Python imports a module of this name by itself.
 
 And which crash points were passed by processes that killed themselves there: each leaves an empty file of that name in
-the folder CHAOS_KILLS, whoever has started it (`tests/kit/suites.py` collects them over all suites).
+the folder CHAOS_KILLS, whoever has started it (`tools/run_suites.py` collects them over all suites).
 
 **Delivery**: the files are the tests'. **Bounds**: monotonic clocks and `datetime.now` are as they were.
 """

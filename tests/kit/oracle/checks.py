@@ -15,11 +15,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from deltalake import DeltaTable
 
-from deploy.console.latest_values import latest_values
-from deploy.console.stored import last_values, series
+from edgewater_server.console.device_history import last_values, series
+from edgewater_server.console.latest_values import latest_values
 from lake import Snapshot
+from lake.devices.last_seen import seen_devices
 from lake.query.engine import run
-from lake.seen_devices import seen_devices
 
 from .answers import Answer, Row, describe_difference, to_answer
 from .queries import Comparison, QueryGenerator
@@ -87,7 +87,7 @@ def check_summaries(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
     yield from _compare("seen_devices", seen, reference, sql)
 
     # Of a large lake only the newest files are read. The times after `since` must be right all the same.
-    with mock.patch("lake.seen_devices.ROWS_READ_MAX", 20):
+    with mock.patch("lake.devices.last_seen.ROWS_READ_MAX", 20):
         devices, since = seen_devices(snapshot)
     since_s = since.timestamp() if since else 0
     recent = [(name, device.last_at) for name, device in devices.items() if (device.last_at or 0) > since_s]
@@ -143,7 +143,7 @@ def _check_latest_values(snapshot: Snapshot, reference: Reference) -> Iterator[s
     sql = f"SELECT device, name, first(value {_LATEST_FIRST}) AS v FROM {_AGGREGATED} GROUP BY ALL HAVING isfinite(v)"
     yield from _compare("latest_values", read(), reference, sql)
     # Of a large lake only the newest files are read. Values may then be missing, but none may be outdated.
-    with mock.patch("deploy.console.latest_values.ROWS_READ_MAX", 1):
+    with mock.patch("edgewater_server.console.latest_values.ROWS_READ_MAX", 1):
         if outdated := set(read()) - set(reference.query(sql).rows):
             yield f"latest_values of the newest files: {outdated!r:.300} are not the latest"
 

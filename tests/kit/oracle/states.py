@@ -17,7 +17,7 @@ from unittest import mock
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from lake.tables import writer
+from lake.tables import parquet_writer
 
 from .mirrored_lake import MirroredLake
 from .queries import QueryGenerator
@@ -63,7 +63,7 @@ def small_then_compacted_files(mirror: MirroredLake, rows: RowGenerator, rng: ra
     mirror.commit(rows.batch(device="hub", names=["temp"], start_us=START_US + 5 * HOUR_US))
     mirror.commit(rows.batch(device="meter", start_us=START_US + 6 * HOUR_US), late)
     yield Stage("many small files", "readings_1m scan summaries console deltalake")
-    with mock.patch.object(writer, "ROW_GROUP_ROWS", 16):
+    with mock.patch.object(parquet_writer, "ROW_GROUP_ROWS", 16):
         mirror.lake.maintain()
     assert len(mirror.lake.snapshot().files("readings")) == 1
     yield Stage("one compacted file with several row groups", "readings readings_1m wide devices scan console")
@@ -152,7 +152,7 @@ def added_and_widened_columns(mirror: MirroredLake, rows: RowGenerator, rng: ran
 
 def written_by_releases(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
     """Releases wrote Parquet bounds that leave NaN out, and let Delta readers skip by columns without bounds."""
-    with mock.patch.object(writer._Seen, "bounded", lambda seen, is_whole: seen._schema.names):
+    with mock.patch.object(parquet_writer._Seen, "bounded", lambda seen, is_whole: seen._schema.names):
         mirror.commit(rows.batch(Traits(odd_numbers=[math.nan], odd_texts=LONG_TEXTS)))
         mirror.commit(_with_added_columns(rows.batch()))
     mirror.lake.close()

@@ -20,7 +20,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from deploy.kafka.jars import cache_dir, java_command
+from edgewater_server.kafka.jars import cache_dir, java_command
 from tests.kit.old_clients import fetched
 
 __all__ = ["SparkTable", "missing_spark", "read_with_spark"]

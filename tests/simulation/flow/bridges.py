@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import device_of
-from stream_jobs.bridge.bridge_log import BridgeLog
-from stream_jobs.bridge.bridge_settings import GROUPED, BridgeSettings
+from stream_jobs.bridge.log_writer import BridgeLog
 from stream_jobs.bridge.service import BridgeService
-from stream_jobs.bridge.serving import Serving, shares
+from stream_jobs.bridge.settings import GROUPED, BridgeSettings
+from stream_jobs.bridge.shard_assignment import Serving, shares
 
 from .fibers import Fiber, KilledError
 from .log import Client, Producer

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind
-from lake import layout
-from lake.transaction.log_state import LogState
-from lake.transaction.records import Decision, Publication, decode_record
-from stream_jobs.bridge.restore import header_of
+from lake.stores import paths
+from lake.transaction_log.log_state import LogState
+from lake.transaction_log.records import Decision, Publication, decode_record
+from stream_jobs.checkpoints.restore import header_of
 from tests.simulation.lake_transaction.delta_table import added_by, state_of
 
 from .workers import PARAMETERS
@@ -213,7 +213,7 @@ class Checks:
 
     def recorded(self, path: str, content: bytes) -> None:
         """A record was created in the transaction log."""
-        (number,) = layout.numbers_in([path.rpartition("/")[2]])
+        (number,) = paths.numbers_in([path.rpartition("/")[2]])
         if number <= len(self.history):
             return  # a late writer's, put into the cleaned range: whoever takes it for the log is found out
         if number > len(self.history) + 1:
@@ -238,14 +238,14 @@ class Checks:
         for path in added_by(content):
             if path in before:
                 self.violation(f"{table} gets {path} a second time: its transaction is applied twice")
-            if layout.staging_of(f"{table}/{path}") not in decided:
+            if paths.staging_of(f"{table}/{path}") not in decided:
                 self.violation(f"{table} gets {path}, whose transaction is not decided")
 
     def _decided(self, number: int, decision: Decision) -> None:
         self.transactions += 1
         for name, change in decision.changes.items():
             for file in change.adds:
-                content = self._world.store.content(f"{layout.table_folder(name)}/{file.path}")
+                content = self._world.store.content(f"{paths.table_folder(name)}/{file.path}")
                 if not content:
                     self.violation(
                         f"transaction {number} counts, and its file {name}/{file.path} is not there or cut short"
@@ -285,7 +285,7 @@ class Checks:
             self.letters.update((device, epoch, seq) for seq in range(first, last + 1))
 
     def _shows(self, table: str, versions: dict[str, int], through: int, what: str) -> None:
-        store, folder = self._world.store, layout.table_folder(table)
+        store, folder = self._world.store, paths.table_folder(table)
         version = versions[table]
         if version >= store.versions.get(folder, 0):
             self.violation(f"{what} has {table} at version {version}, which does not exist")
@@ -323,12 +323,12 @@ class Checks:
 
     def deleting(self, name: str, path: str) -> None:
         """A cleaner is about to delete a file."""
-        staging = layout.staging_of(path)
+        staging = paths.staging_of(path)
         table, _, file = path.rpartition("/")
         state = self.reference.tables.get(table.rpartition("/")[2])
         if state is not None and file in state.files:
             self.violation(f"{name} deletes {path}, and transaction {state.files[file]}, which counts, has it")
-        base = layout.staging_base(staging or "")
+        base = paths.staging_base(staging or "")
         assert base is not None
         log_state = self.reference
         expired = log_state.number - base >= PARAMETERS.staging_expires_after
@@ -338,8 +338,8 @@ class Checks:
     def power_lost(self) -> None:
         """The store lost names: the log is what is left without a gap, and nothing acknowledged may be gone."""
         store = self._world.store
-        present = layout.numbers_in(list(store.folders.get(layout.TRANSACTIONS, ())))
-        checkpoints = layout.numbers_in(list(store.folders.get(layout.CHECKPOINTS, ())))
+        present = paths.numbers_in(list(store.folders.get(paths.TRANSACTIONS, ())))
+        checkpoints = paths.numbers_in(list(store.folders.get(paths.CHECKPOINTS, ())))
         last = checkpoints[-1] if checkpoints else 0
         while last + 1 in present:
             last += 1

@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Any
 
 from edge_agent.spool.spool import NewBatch, Place, Spool
 from edge_agent.spool_file import SpoolFile
-from edge_agent.uplink.intake import Submitted
-from edge_agent.uplink.mqtt import Connected, Connection, Disconnected, Event, Received
+from edge_agent.uplink.mqtt_connection import Connected, Connection, Disconnected, Event, Received
 from edge_agent.uplink.reconnect import Reconnect
+from edge_agent.uplink.send_window import Uplink, UplinkSettings
 from edge_agent.uplink.sender import Sender
-from edge_agent.uplink.uplink import Uplink, UplinkSettings
-from edgewater.clock import ManualClock
+from edge_agent.uplink.spool_writer import Submitted
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol import columns, wire
-from edgewater.protocol.balancing import parse_endpoints
+from edgewater.protocol.load_balancing import parse_endpoints
+from edgewater.system.clock import ManualClock
 from tests.kit.played_connection import PlayedConnection
 
 if TYPE_CHECKING:

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 
 from edgewater import limits
 from edgewater.errors import RetryError
+from edgewater.protocol.shard_tables import encode_table, following
 from edgewater.protocol.sharding import shard_of
-from edgewater.protocol.tables import encode_table, following
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
-from lake.moments import pinned
-from stream_jobs.bridge.moves import missing
-from stream_jobs.bridge.restore import header_of
-from stream_jobs.worker.trimming import lowest
+from lake.time_travel import pinned
+from stream_jobs.bridge.shard_moves import missing
+from stream_jobs.checkpoints.restore import header_of
+from stream_jobs.worker.log_trimming import lowest
 from tests.simulation.lake_transaction.operations import FAILED, LOST, RETRIED
 
 from .devices import Device, Disk

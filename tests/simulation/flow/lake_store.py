@@ -11,7 +11,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from lake import layout
+from lake.stores import paths as layout
 from tests.simulation.lake_transaction.delta_table import conflicts
 from tests.simulation.lake_transaction.operations import FAILED, LOST, RETRIED, Answer, Operation
 

@@ -16,14 +16,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from edgewater.clock import ManualClock
 from edgewater.errors import RetryError
-from edgewater.protocol.tables import Table, counting, encode_table
+from edgewater.protocol.shard_tables import Table, counting, encode_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
+from edgewater.system.clock import ManualClock
+from edgewater_server.log_server.maintenance import expired_below
+from edgewater_server.log_server.settings import LogSettings
+from edgewater_server.log_server.topic_config import TopicConfig
 from stream_jobs.kafka_client import Done, LogChangedError, LogRecord
-from stream_jobs.log.log_settings import LogSettings
-from stream_jobs.log.maintenance import expired_below
-from stream_jobs.log.topic_config import TopicConfig
 
 __all__ = ["Client", "Log", "Part", "Producer", "Rules"]
 

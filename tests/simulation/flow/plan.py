@@ -22,7 +22,7 @@ from unittest.mock import patch
 import lake.commits
 import lake.tables.delta
 import lake.tables.staging
-from stream_jobs.bridge import receiving
+from stream_jobs.bridge import message_handler
 from tests.simulation.lake_transaction import delta_table
 from tests.simulation.lake_transaction.delta_table import SimulatedDeltaTable
 
@@ -200,28 +200,28 @@ def patched() -> Iterator[None]:
             # A thread in real time; its only part, to apply what is decided, is an event here.
             "lake.commits.NEAR": None,
             "lake.commits.REMOTE": None,
-            "lake.layout.new_id": _new_id,
-            "lake.transaction.coordinator.ThreadPoolExecutor": _InTurn,
-            "lake.transaction.coordinator.Renewal": nullcontext,
-            "lake.transaction.coordinator.own_place": str,
-            "lake.transaction.coordinator.own_process": str,
-            "lake.transaction.coordinator.threading": _THREADING,
-            "lake.transaction.checkpoint.RECORDS_BETWEEN_MIN": 10,
-            "stream_jobs.bridge.checkpoints.CHECKPOINTS_KEPT": 2,
+            "lake.stores.paths.new_id": _new_id,
+            "lake.transaction_log.coordinator.ThreadPoolExecutor": _InTurn,
+            "lake.transaction_log.coordinator.Renewal": nullcontext,
+            "lake.transaction_log.coordinator.own_place": str,
+            "lake.transaction_log.coordinator.own_process": str,
+            "lake.transaction_log.coordinator.threading": _THREADING,
+            "lake.transaction_log.checkpoint.RECORDS_BETWEEN_MIN": 10,
+            "stream_jobs.checkpoints.records.CHECKPOINTS_KEPT": 2,
             # Nearly each state is kept as what has changed, some of it in files.
             "stream_jobs.worker.step_commit.WHOLE_BYTES": 1,
             "stream_jobs.worker.step_commit.INLINE_CHANGE_BYTES_MAX": 60,
             "lake.tables.staging.INLINE_CHANGE_BYTES_MAX": 60,
-            "stream_jobs.worker.writing.ThreadPoolExecutor": fibers.FiberExecutor,
-            "stream_jobs.worker.writing.threading": _THREADING,
-            "stream_jobs.worker.writing.run_step": workers.run_step,
+            "stream_jobs.worker.lake_writer.ThreadPoolExecutor": fibers.FiberExecutor,
+            "stream_jobs.worker.lake_writer.threading": _THREADING,
+            "stream_jobs.worker.lake_writer.run_step": workers.run_step,
             "stream_jobs.worker.service.ThreadPoolExecutor": fibers.FiberExecutor,
-            "stream_jobs.bridge.serving._member_of": lambda *_: object(),
+            "stream_jobs.bridge.shard_assignment._member_of": lambda *_: object(),
         }.items():
             put(patch(target, value))
         put(patch.object(lake.tables.staging, "stage", workers.stage))
-        receiving.route.cache_clear()
-        stack.callback(receiving.route.cache_clear)
+        message_handler.route.cache_clear()
+        stack.callback(message_handler.route.cache_clear)
         yield
 
 

@@ -30,14 +30,14 @@ class Sabotage:
 
 SPOOL = "edge_agent.spool.spool:Spool."
 SENDER = "edge_agent.uplink.sender:Sender."
-UPLINK = "edge_agent.uplink.uplink:Uplink."
+UPLINK = "edge_agent.uplink.send_window:Uplink."
 DEDUP = "edgewater.protocol.dedup:PartitionDedup."
-BRIDGE = "stream_jobs.bridge.partition_bridge:PartitionBridge."
-CHECKPOINTS = "stream_jobs.bridge.checkpointing:PartitionCheckpoints."
-HANDOVERS = "stream_jobs.worker.handover:Handovers."
-LAKE_WRITER = "stream_jobs.worker.writing:LakeWriter."
-LAKE_FOLD = "lake.transaction.log_state:LogState."
-COORDINATOR = "lake.transaction.coordinator:Coordinator."
+BRIDGE = "stream_jobs.bridge.partition_state:PartitionBridge."
+CHECKPOINTS = "stream_jobs.bridge.checkpoint_schedule:PartitionCheckpoints."
+HANDOVERS = "stream_jobs.worker.shard_handover:Handovers."
+LAKE_WRITER = "stream_jobs.worker.lake_writer:LakeWriter."
+LAKE_FOLD = "lake.transaction_log.log_state:LogState."
+COORDINATOR = "lake.transaction_log.coordinator:Coordinator."
 
 _MOVING = ("table", "foreign", "double", "append_fails", "pause_bridge", "kill_bridge")
 _LATE = ("table", "pause_bridge")
@@ -70,7 +70,7 @@ SABOTAGES = (
         "a function is answered after the spool's commit",
         (
             Edit(
-                "edge_agent.uplink.intake:Intake._append",
+                "edge_agent.uplink.spool_writer:Intake._append",
                 "answers = self._spool.append(",
                 '[self._answer(each.token, "") for each in batches]\n        answers = self._spool.append(',
             ),
@@ -169,7 +169,7 @@ SABOTAGES = (
         "the shard's state is that of the log at OUT, not what its mover knew when it sent OUT",
         (
             Edit(
-                "stream_jobs.bridge.moves:next_due",
+                "stream_jobs.bridge.shard_moves:next_due",
                 "encode_marker(Kind.OUT, shard=shard, table_number=number)",
                 "encode_marker(Kind.OUT, shard=shard, table_number=number, "
                 "state=dedups[handover.old].shard_state(shard))",
@@ -213,7 +213,7 @@ SABOTAGES = (
         "a gap that is deleted is not passed over",
         (
             Edit(
-                "stream_jobs.bridge.followed_partition:read_on",
+                "stream_jobs.bridge.partition_reader:read_on",
                 "if start > following:",
                 "following, last_crc = (start, None) if start > following else (following, last_crc)\n    if False:",
             ),
@@ -234,7 +234,7 @@ SABOTAGES = (
     ),
     Sabotage(
         "a checkpoint has the whole deduplication state, OUT too",
-        (Edit("stream_jobs.bridge.restore:_start", "    return dedup", f"{_FORGETS_OUT}return dedup"),),
+        (Edit("stream_jobs.checkpoints.restore:_start", "    return dedup", f"{_FORGETS_OUT}return dedup"),),
         focus=_MOVING,
     ),
     Sabotage(
@@ -252,7 +252,7 @@ SABOTAGES = (
     ),
     Sabotage(
         "the checkpoint with the highest offset counts, not the one written last",
-        (Edit("stream_jobs.bridge.restore:highest", "(k.checkpoint.offset, -k.position)", "k.position"),),
+        (Edit("stream_jobs.checkpoints.restore:highest", "(k.checkpoint.offset, -k.position)", "k.position"),),
         focus=3 * ("expire", "pause_bridge", "kill_bridge"),
     ),
     Sabotage(
@@ -266,8 +266,8 @@ SABOTAGES = (
     Sabotage(
         "the bridge tells a log that was truncated by the checksum of the record before",
         (
-            Edit("stream_jobs.bridge.followed_partition:read_on", "elif record.crc32 != last_crc:", "elif False:"),
-            Edit("stream_jobs.bridge.restore:fits", "if last_crc is None or start >= offset:", "if True:"),
+            Edit("stream_jobs.bridge.partition_reader:read_on", "elif record.crc32 != last_crc:", "elif False:"),
+            Edit("stream_jobs.checkpoints.restore:fits", "if last_crc is None or start >= offset:", "if True:"),
         ),
         focus=4 * ("rewind",),
     ),
@@ -290,19 +290,19 @@ SABOTAGES = (
     # The worker
     Sabotage(
         "the worker tells a log that was truncated by the checksum of the record before",
-        (Edit("stream_jobs.worker.resuming:resume_at", "if facts.last_crc is not None and", "if False and"),),
+        (Edit("stream_jobs.worker.resume_position:resume_at", "if facts.last_crc is not None and", "if False and"),),
         focus=(*3 * ("rewind",), "kill_worker"),
     ),
     Sabotage(
         "behind records that a limit deleted unlanded, their epochs go on",
-        (Edit("stream_jobs.worker.writing:restore", "if (found := later(facts.start)) is not None:", "if False:"),),
+        (Edit("stream_jobs.worker.lake_writer:restore", "if (found := later(facts.start)) is not None:", "if False:"),),
         focus=("expire", "kill_worker", "rebalance"),
     ),
     Sabotage(
         "the deduplication state is in the transaction, acknowledged seqs too",
         (
             Edit(
-                "stream_jobs.worker.writing:restore",
+                "stream_jobs.worker.lake_writer:restore",
                 "else PartitionDedup.from_bytes(known.state)",
                 "else PartitionDedup(partition, first_table)",
             ),
@@ -312,7 +312,7 @@ SABOTAGES = (
         "the lake's deduplication state has OUT",
         (
             Edit(
-                "stream_jobs.worker.writing:restore",
+                "stream_jobs.worker.lake_writer:restore",
                 "    dedup.next_offset = offset",
                 f"{_FORGETS_OUT}dedup.next_offset = offset",
             ),
@@ -323,7 +323,7 @@ SABOTAGES = (
         "rows and offsets are one transaction",
         (
             Edit(
-                "stream_jobs.worker.writing:commit",
+                "stream_jobs.worker.lake_writer:commit",
                 "prepared = retry(lambda: lake.prepare(appends, links))",
                 "retry(lambda: lake.commit(lake.prepare(appends, [])))\n"
                 "        prepared = retry(lambda: lake.prepare({}, links))",
@@ -335,7 +335,7 @@ SABOTAGES = (
         "the worker takes a record only at the offset it expects",
         (
             Edit(
-                "stream_jobs.worker.batching:Buffer.offer",
+                "stream_jobs.worker.record_buffer:Buffer.offer",
                 "if record.offset != expected:",
                 "if record.offset < expected:",
             ),
@@ -344,7 +344,11 @@ SABOTAGES = (
     ),
     Sabotage(
         "the lake's offset decides, not the group's",
-        (Edit("stream_jobs.worker.resuming:resume_at", '    return head.offset, ""', '    return facts.end, ""'),),
+        (
+            Edit(
+                "stream_jobs.worker.resume_position:resume_at", '    return head.offset, ""', '    return facts.end, ""'
+            ),
+        ),
         focus=("kill_worker", "rebalance"),
     ),
     Sabotage(
@@ -389,7 +393,7 @@ SABOTAGES = (
         "a decision is synced before it is applied, a record before the next",
         (
             Edit(f"{COORDINATOR}_group", "self._log.sync()", "pass"),
-            Edit("lake.transaction.log:TransactionLog.add", "self.sync()", "pass"),
+            Edit("lake.transaction_log.log:TransactionLog.add", "self.sync()", "pass"),
             Edit(
                 "tests.simulation.lake_transaction.storage:SimulatedStorage.create",
                 "if self.channel.directory:",
@@ -418,7 +422,7 @@ SABOTAGES = (
         "orphans are deleted only after an abort is recorded",
         (
             Edit(
-                "lake.transaction.orphans:Fates.of",
+                "lake.transaction_log.file_liveness:Fates.of",
                 "Fate.OPEN if may_be_decided(self._fold, staging) else Fate.UNNEEDED",
                 "Fate.GIVEN_UP",
             ),
@@ -429,7 +433,7 @@ SABOTAGES = (
         "a record of the log is ours only when its id is",
         (
             Edit(
-                "lake.transaction.log:TransactionLog._create",
+                "lake.transaction_log.log:TransactionLog._create",
                 "return content is not None and decode_record(content, record.number).id == record.id",
                 "return True",
             ),

@@ -102,7 +102,7 @@ def test_without_a_rule(sabotage: Sabotage, together: Callable[[Any], list[Any]]
 
 def test_an_edit_that_only_breaks_the_code_is_not_caught() -> None:
     """An error that any broken edit raises says nothing of a rule; it is told with its seed all the same."""
-    broken = Sabotage("", (Edit("edge_agent.uplink.uplink:Uplink.stalled", "due = True", "{}['nothing']"),))
+    broken = Sabotage("", (Edit("edge_agent.uplink.send_window:Uplink.stalled", "due = True", "{}['nothing']"),))
     assert found_by(broken, seeds_max=3) is None
     with patched(), sabotaged(broken):
         kind, events = plan_of(0)

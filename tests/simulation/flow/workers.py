@@ -19,20 +19,20 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES
-from lake import layout
 from lake.commits import Commits
-from lake.maintenance.vacuum import condemned
+from lake.maintenance.vacuum_plan import condemned
+from lake.stores import paths as layout
 from lake.tables import staging as staging_module
 from lake.tables.staging import Link, Prepared, _record
-from lake.transaction.log_state import Parameters
-from lake.transaction.records import Blob, Change, Column, Decision, File, State
+from lake.transaction_log.log_state import Parameters
+from lake.transaction_log.records import Blob, Change, Column, Decision, File, State
 from stream_jobs.jobs.default_job import job as default_job
-from stream_jobs.worker.batching import Record
 from stream_jobs.worker.decoding import Deduplicated, decode, deduplicate
+from stream_jobs.worker.lake_writer import LakeWriter
+from stream_jobs.worker.record_buffer import Record
 from stream_jobs.worker.service import WorkerService
+from stream_jobs.worker.settings import WorkerSettings
 from stream_jobs.worker.step import StepResult
-from stream_jobs.worker.worker_settings import WorkerSettings
-from stream_jobs.worker.writing import LakeWriter
 from tests.simulation.lake_transaction.operations import Channel
 from tests.simulation.lake_transaction.storage import SimulatedStorage
 
@@ -332,7 +332,8 @@ class Worker:
         return any(executor.busy for executor in self.executors)
 
     def clean(self) -> None:
-        """As `lake.maintenance.deleting.Deleting.step` does, but that any worker may: what nothing needs is deleted."""
+        """As `lake.maintenance.file_deletion.Deleting.step` does, but that any worker may: what nothing needs
+        is deleted."""
         if self.service is not None and not self._upkeep.busy:
             self._upkeep.submit(self._clean)
 

@@ -17,12 +17,12 @@ from typing import Any, ClassVar
 
 from edge_agent.spool.spool import SpoolSettings
 from edgewater import limits
-from edgewater.clock import ManualClock
+from edgewater.protocol.shard_tables import encode_table, first_table
 from edgewater.protocol.sharding import shard_of
-from edgewater.protocol.tables import encode_table, first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES, ack_topic
-from stream_jobs.bridge.checkpoints import decode_checkpoint
-from stream_jobs.bridge.restore import header_of
+from edgewater.system.clock import ManualClock
+from stream_jobs.checkpoints.records import decode_checkpoint
+from stream_jobs.checkpoints.restore import header_of
 from tests.simulation.lake_transaction.operations import Channel
 from tests.simulation.lake_transaction.storage import SimulatedStorage
 

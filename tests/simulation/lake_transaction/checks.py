@@ -12,9 +12,9 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from lake import layout
-from lake.transaction.log_state import LogState, Parameters
-from lake.transaction.records import Decision, Publication, Record, decode_record
+from lake.stores import paths as layout
+from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.records import Decision, Publication, Record, decode_record
 
 from .delta_table import added_by, state_of
 

@@ -22,7 +22,7 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 from deltalake.table import ProtocolVersions
 
 from lake.tables.schema import arrow_schema
-from lake.transaction.records import Column
+from lake.transaction_log.records import Column
 
 from .operations import FAILED, LOST, RETRIED
 from .storage import Location
@@ -62,7 +62,7 @@ def _parsed(content: bytes) -> dict[str, Any]:
 
 
 def _plain(actions: list[dict[str, Any]]) -> dict[str, Any]:
-    """What `lake.tables.delta_version` has written, without deltalake."""
+    """What `lake.tables.delta_commit_file` has written, without deltalake."""
     by_kind: dict[str, list[dict[str, Any]]] = {}
     for action in actions:
         ((kind, value),) = action.items()

@@ -17,16 +17,16 @@ from unittest.mock import patch
 
 from deltalake.exceptions import DeltaError
 
-from edgewater.clock import ManualClock
 from edgewater.errors import EdgewaterError, FencedError, RetryError
-from lake import layout
-from lake.moments import pinned
+from edgewater.system.clock import ManualClock
+from lake.stores import paths
 from lake.tables.delta import DeltaLog
-from lake.transaction.coordinator import Coordinator
-from lake.transaction.log import TransactionLog
-from lake.transaction.log_state import LeaseState, LogState, Parameters
-from lake.transaction.orphans import Fates
-from lake.transaction.records import Change, Column, Decision, File, Link, RemovedFile, State
+from lake.time_travel import pinned
+from lake.transaction_log.coordinator import Coordinator
+from lake.transaction_log.file_liveness import Fates
+from lake.transaction_log.log import TransactionLog
+from lake.transaction_log.log_state import LeaseState, LogState, Parameters
+from lake.transaction_log.records import Change, Column, Decision, File, Link, RemovedFile, State
 
 from . import checks
 from .delta_table import SimulatedDeltaTable
@@ -79,7 +79,7 @@ class Process:
         self.log = TransactionLog(self.storage, parameters, clock, channel.name)
 
         def table(name: str) -> DeltaLog:
-            return DeltaLog(self.storage, layout.table_folder(name), _LAKE, parameters.snapshots_kept_s)
+            return DeltaLog(self.storage, paths.table_folder(name), _LAKE, parameters.snapshots_kept_s)
 
         self.coordinator = Coordinator(self.log, table, clock, channel.name)
         self.coordinator._watch = _Watch(channel)  # type: ignore[assignment]  # when is the world's choice
@@ -93,7 +93,7 @@ Program = Callable[[Process], None]
 
 
 class _Watch:
-    """When the lease may be taken: at any time, since `lake.transaction.lease` promises only that it is safe."""
+    """When the lease may be taken: at any time, since `lake.transaction_log.lease` promises only that it is safe."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
@@ -134,12 +134,12 @@ def patched(records_between: int) -> Iterator[None]:
     with ExitStack() as stack:
         for name, value in {
             "lake.tables.delta.DeltaTable": SimulatedDeltaTable,
-            "lake.layout.new_id": _new_id,
-            "lake.transaction.coordinator.ThreadPoolExecutor": _InTurn,
-            "lake.transaction.coordinator.Renewal": nullcontext,  # by real time; test_lake_transactions.py has them
-            "lake.transaction.coordinator.own_place": str,
-            "lake.transaction.coordinator.own_process": str,
-            "lake.transaction.checkpoint.RECORDS_BETWEEN_MIN": records_between,
+            "lake.stores.paths.new_id": _new_id,
+            "lake.transaction_log.coordinator.ThreadPoolExecutor": _InTurn,
+            "lake.transaction_log.coordinator.Renewal": nullcontext,  # by real time; test_lake_transactions.py has them
+            "lake.transaction_log.coordinator.own_place": str,
+            "lake.transaction_log.coordinator.own_process": str,
+            "lake.transaction_log.checkpoint.RECORDS_BETWEEN_MIN": records_between,
         }.items():
             stack.enter_context(patch(name, value))
         yield
@@ -165,10 +165,10 @@ def _staged(
     columns: tuple[Column, ...] = COLUMNS,
 ) -> Decision:
     """What `lake.tables.staging.stage` does: a data file for each table, durable before it is decided."""
-    staging = layout.new_staging(base)
+    staging = paths.new_staging(base)
     changes = {}
     for index, table in enumerate(tables):
-        path = layout.data_path(table, staging, index)
+        path = paths.data_path(table, staging, index)
         process.storage.write(path, json.dumps(rows).encode())
         changes[table] = Change(columns, (File(path.rpartition("/")[2], 1, {}),))
     return Decision(staging, changes, links)
@@ -270,7 +270,7 @@ def _rows(process: Process, table: str, names: list[str]) -> list[str]:
     """The rows in files of a table; none when one was compacted by another since, and deleted."""
     rows: list[str] = []
     for name in names:
-        content = process.storage.read(f"{layout.table_folder(table)}/{name}")
+        content = process.storage.read(f"{paths.table_folder(table)}/{name}")
         if content is None:
             return []
         rows += json.loads(content)
@@ -303,14 +303,14 @@ def cleaner(times: int = 1, tables: tuple[str, ...] = TABLES) -> Program:
     def run(process: Process) -> None:
         for _ in range(times):
             for table in tables:
-                for name in process.storage.list(layout.table_folder(table)):
-                    _clean(process, f"{layout.table_folder(table)}/{name}")
+                for name in process.storage.list(paths.table_folder(table)):
+                    _clean(process, f"{paths.table_folder(table)}/{name}")
 
     return run
 
 
 def _clean(process: Process, path: str) -> None:
-    staging = layout.staging_of(path)
+    staging = paths.staging_of(path)
     if staging is None:
         return
     try:
@@ -345,7 +345,7 @@ def reader(times: int = 1) -> Program:
                 continue
             process.has_folded()
             for name, at in tables.items():
-                SimulatedDeltaTable(Location.of(layout.table_folder(name), process.channel), at.version)
+                SimulatedDeltaTable(Location.of(paths.table_folder(name), process.channel), at.version)
             process.channel.emit("snapshot", through, tuple((name, at.version) for name, at in tables.items()))
 
     return run

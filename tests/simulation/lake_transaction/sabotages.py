@@ -40,9 +40,9 @@ class Sabotage:
     by_seeds: bool = True
 
 
-LOG = "lake.transaction.log:TransactionLog."
-FOLD = "lake.transaction.log_state:LogState."
-COORDINATOR = "lake.transaction.coordinator:Coordinator."
+LOG = "lake.transaction_log.log:TransactionLog."
+FOLD = "lake.transaction_log.log_state:LogState."
+COORDINATOR = "lake.transaction_log.coordinator:Coordinator."
 DELTA = "lake.tables.delta:DeltaLog."
 
 SABOTAGES = (
@@ -143,7 +143,7 @@ SABOTAGES = (
         "an abort of a decided id is void",
         (
             Edit(f"{FOLD}_abort", "reason = self._staging_conflict(body.staging, record.number)", "reason = None"),
-            Edit("lake.transaction.coordinator:may_be_decided", "staging not in log_state.decided and", ""),
+            Edit("lake.transaction_log.coordinator:may_be_decided", "staging not in log_state.decided and", ""),
         ),
         "a cleaner of orphans",
     ),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lake.transaction.log_state import Parameters
+from lake.transaction_log.log_state import Parameters
 
 from .explore import Setup
 from .processes import MORE_COLUMNS, Program, applier, busy, cleaner, compactor, half_applier, reader, user, writer

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from lake import layout
-from lake.transaction.log_state import Parameters
+from lake.stores import paths as layout
+from lake.transaction_log.log_state import Parameters
 
 from . import checks
 from .delta_table import conflicts

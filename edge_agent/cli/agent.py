@@ -1,0 +1,53 @@
+"""`edgewater agent`: its subcommands."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+from edge_agent.settings import AgentSettings
+from edgewater.settings.loading import add_options, flags_from, load
+
+from .enroll import add_identity_commands
+from .install import add_install_commands
+from .replay import add_replay_command
+from .spool import add_spool_command
+
+__all__ = ["add_commands"]
+
+
+def add_commands(parser: argparse.ArgumentParser) -> None:
+    """Add `run`, `replay`, `spool`, `enroll`, `renew`, and those that install."""
+    subcommands = parser.add_subparsers(metavar="SUBCOMMAND", required=True)
+    run = subcommands.add_parser(
+        "run",
+        help="run functions on this device and send what they measure",
+        description="Run functions on this device, each in a process of its own, and send what they measure. "
+        "Without files: the built-in function `host`, which measures this machine. Exit status: 0; 1 when it "
+        "cannot go on; 3 when batches remain after --drain-timeout-s (they go with the next start).",
+        epilog="examples:\n  edgewater agent run boiler.py --join 192.168.1.5:8883#TOKEN\n"
+        "  edgewater agent run boiler.py --device pump-7 --mqtt mqtt://10.0.0.5\n"
+        "  edgewater agent run --config edgewater.toml\n",
+    )
+    run.add_argument("files", nargs="*", metavar="FILE.py", help="function files")
+    run.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
+    add_options(run, AgentSettings)
+    run.set_defaults(run=_run)
+    add_replay_command(subcommands)
+    add_spool_command(subcommands)
+    add_identity_commands(subcommands)
+    add_install_commands(subcommands)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    settings = load(AgentSettings, "agent", file=arguments.config, flags=flags_from(arguments, AgentSettings))
+    from edge_agent.agent import Agent
+
+    if settings.join:
+        from edge_agent.enrollment.join import joined
+        from edge_agent.functions.loader import check_syntax
+
+        for file in arguments.files:
+            check_syntax(Path(file))
+        settings = joined(settings)
+    return Agent(settings, arguments.files).run()

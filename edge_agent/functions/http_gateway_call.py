@@ -1,0 +1,56 @@
+"""One call from a gateway, put to a WSGI app as PEP 3333 has it.
+
+**Bounds**: no more of an answer is read than shows that it is too large.
+"""
+
+from __future__ import annotations
+
+import io
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from edgewater.protocol.call_messages import BODY_BYTES_MAX, Call, Reply, within_bounds
+from edgewater.protocol.http_headers import combine_headers
+
+from .http_errors import App
+
+__all__ = ["called"]
+
+
+def called(app: App, call: Call) -> Reply:
+    """Its answer; or whatever it raises."""
+    body, head = bytearray(), []
+
+    def start_response(status: str, headers: list[tuple[str, str]], _error: object = None) -> Callable[[bytes], None]:
+        head.append((int(status[:3]), [(str(name), str(value)) for name, value in headers]))
+        return body.extend
+
+    result = app(_environ(call), start_response)
+    try:
+        for part in result:
+            body.extend(part)
+            if len(body) > BODY_BYTES_MAX:
+                break
+    finally:
+        if hasattr(result, "close"):
+            result.close()
+    if not head or not 200 <= head[-1][0] <= 599:
+        raise ValueError("the app gave no status from 200 to 599")
+    return within_bounds(Reply(call.id, "done", *head[-1], bytes(body)))
+
+
+def _environ(call: Call) -> dict[str, Any]:
+    headers = {
+        "CONTENT_TYPE" if name == "content-type" else f"HTTP_{name.upper().replace('-', '_')}": value
+        for name, value in combine_headers(call.headers).items()
+        # With an underscore, a caller's header would pass for the gateway's.
+        if "_" not in name
+    }
+    return {
+        **headers, "HTTP_TRACEPARENT": f"00-{call.id[:32]}-{call.id[32:]}-01", "CONTENT_LENGTH": str(len(call.body)),
+        "REQUEST_METHOD": call.method, "SCRIPT_NAME": call.prefix, "PATH_INFO": call.path, "QUERY_STRING": call.query,
+        "SERVER_NAME": "gateway", "SERVER_PORT": "80", "SERVER_PROTOCOL": "HTTP/1.1", "wsgi.version": (1, 0),
+        "wsgi.url_scheme": call.scheme, "wsgi.input": io.BytesIO(call.body), "wsgi.errors": sys.stderr,
+        "wsgi.multithread": True, "wsgi.multiprocess": False, "wsgi.run_once": False,
+    }  # fmt: skip

@@ -1,0 +1,260 @@
+"""Serves a WSGI app in its function's process with waitress, on a listening socket that the agent owns.
+
+The only module that imports waitress, and only when there is an app to serve (extra `edgewater[http]`).
+
+**Delivery**: a process that is killed loses the requests under way; new connections wait in the socket's backlog, which
+stays with the agent, and are served by the next process. On Stop the requests in flight are finished.
+**Bounds**: `connections_max` connections (further ones wait in the backlog of BACKLOG_MAX), THREADS requests at once, a
+head of HEAD_BYTES_MAX, a body of `body_bytes_max`, REQUEST_S to send a request, IDLE_S without a byte in either
+direction. When all threads have been busy with the same requests for STUCK_S, the process ends and is started again.
+Gateway calls have THREADS threads of their own, and may run until their timeout. Every refusal is JSON.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import logging
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+from edgewater.errors import RejectError, quoted
+from edgewater.protocol.call_messages import REPLY_MARGIN_S, TIMEOUT_MAX_S
+from edgewater.protocol.http_headers import combine_headers
+
+from .http_errors import App, Counts, JsonErrors, Tell, json_answer
+from .http_ports import BACKLOG_MAX
+
+__all__ = ["THREADS", "Service", "check_app", "own_files", "require_waitress"]
+
+THREADS = 4
+HEAD_BYTES_MAX = 32 * 1024
+IDLE_S = 30.0
+REQUEST_S = 60.0
+STUCK_S = 60.0
+STOP_S = 1.0
+_FIRST_BYTE_S = 1.0
+"""While stopping, a connection that was just accepted gets this long to start its request."""
+_UPKEEP_S = 2
+_OUTPUT_BYTES_MAX = 4 * 1024 * 1024
+
+log = logging.getLogger("edgewater.functions.http")
+
+
+def require_waitress() -> None:
+    """RejectError that says what to install when waitress is missing."""
+    try:
+        import waitress.server  # noqa: F401 - whether it is there
+    except ImportError:
+        raise RejectError("serving HTTP needs waitress; pip install 'edgewater[http]'") from None
+
+
+def check_app(app: object, where: str) -> App:
+    """`app` when it can be called as a WSGI app; RejectError otherwise (an ASGI app, a class, another signature)."""
+    if not callable(app) or inspect.isclass(app):
+        raise RejectError(f"{where}: app is {quoted(app)}, which cannot be called as a WSGI app")
+    if inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(type(app).__call__):
+        raise RejectError(f"{where}: app is an ASGI app; only WSGI apps are served (Flask, Bottle, Django's wsgi)")
+    try:
+        inspect.signature(app).bind({}, None)
+    except TypeError:
+        raise RejectError(f"{where}: app does not take (environ, start_response) and so is no WSGI app") from None
+    except ValueError:
+        pass  # written in C, and says nothing of its arguments
+    return app
+
+
+def own_files(path: str) -> Callable[[str], bool]:
+    """Tells the files of the app at `path`: those in its folder and below that are no installed package's."""
+    folder = str(Path(path).resolve().parent) + "/"
+
+    def own(file: str) -> bool:
+        return file == path or (file.startswith(folder) and "/site-packages/" not in file)
+
+    return own
+
+
+class Service:
+    """One app being served, by waitress' threads; `start`, then ask for `failure` and `counts` now and then."""
+
+    def __init__(
+        self, app: App, listening: socket.socket, *, path: str, body_bytes_max: int, connections_max: int, tell: Tell
+    ) -> None:
+        """RejectError when waitress is missing."""
+        self.counts = Counts()
+        self.app = JsonErrors(app, own=own_files(path), counts=self.counts, tell=tell)
+        self._server = _server(self.app, listening, self.counts, body_bytes_max, connections_max)
+        self._thread = threading.Thread(target=self._run, name="http", daemon=True)
+        self._ended = False
+        self._stopping = False
+        self._call_deadlines_s: dict[int, float] = {}
+        """For each thread that runs a gateway call, the monotonic time at which the gateway stops waiting."""
+
+    def start(self) -> None:
+        """Begin to accept connections."""
+        self._thread.start()
+
+    def _run(self) -> None:
+        try:
+            self._server.run()
+        except OSError:
+            if not self._stopping:
+                log.exception("the HTTP server ended")
+        self._ended = True
+
+    @contextlib.contextmanager
+    def track_gateway_call(self, timeout_s: float) -> Iterator[None]:
+        """Mark the current thread as running a gateway call, which does not count as stuck for `timeout_s`."""
+        thread = threading.get_ident()
+        self._call_deadlines_s[thread] = time.monotonic() + min(timeout_s, TIMEOUT_MAX_S) + REPLY_MARGIN_S
+        try:
+            yield
+        finally:
+            del self._call_deadlines_s[thread]
+
+    def failure(self) -> str:
+        """Why this process should end and be started again; empty while all is well."""
+        if self._ended and not self._stopping:
+            return "the HTTP server ended"
+        if is_stuck(dict(self.counts.running), dict(self._call_deadlines_s), time.monotonic()):
+            return f"all {THREADS} requests under way take longer than {STUCK_S:g} s"
+        return ""
+
+    def stop(self) -> bool:
+        """Stop accepting connections, and return whether the requests in flight have finished within STOP_S."""
+        self._stopping = self._server.stopping = True
+        self._server.accepting = False
+        end_s = time.monotonic() + STOP_S
+        while not self._server.idle:
+            if time.monotonic() >= end_s:
+                return False
+            time.sleep(0.01)
+        return True
+
+
+def is_stuck(started_s: dict[int, float], deadlines_s: dict[int, float], now_s: float) -> bool:
+    """Return True if one of the two thread pools is hung and a restart would cut no long gateway call short.
+
+    `started_s` has the start of each running request by thread, and `deadlines_s` the deadlines of gateway calls.
+    """
+    direct = [start_s for thread, start_s in started_s.items() if thread not in deadlines_s]
+    gateway = [(start_s, deadlines_s[thread]) for thread, start_s in started_s.items() if thread in deadlines_s]
+    for pool in (direct, [start_s for start_s, _ in gateway]):
+        if len(pool) >= THREADS and now_s > (stuck_at_s := max(pool) + STUCK_S):
+            # Calls that started later are not awaited, or steady traffic would prevent the restart forever.
+            return all(now_s > deadline_s for start_s, deadline_s in gateway if start_s < stuck_at_s)
+    return False
+
+
+def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: int, connections_max: int) -> Any:
+    require_waitress()
+    from waitress.adjustments import Adjustments
+    from waitress.channel import HTTPChannel
+    from waitress.parser import HTTPRequestParser, get_header_lines
+    from waitress.server import TcpWSGIServer
+    from waitress.task import ErrorTask, ThreadedTaskDispatcher, WSGITask
+
+    class JsonErrorTask(ErrorTask):  # type: ignore[misc]  # waitress has no annotations
+        """Waitress' own refusals (malformed, too large ...), as JSON."""
+
+        def execute(self) -> None:
+            error = self.request.error
+            counts.answered(error.code)
+            self.status, headers, body = json_answer(error.code, _refusal(error, body_bytes_max))
+            self.response_headers.extend(headers)
+            self.set_close_on_finish()
+            self.content_length = len(body)
+            self.write(body)
+
+    class Parser(HTTPRequestParser):  # type: ignore[misc]  # waitress has no annotations
+        """Joins repeated Cookie lines with semicolons. Waitress uses commas, which corrupts the cookies."""
+
+        def parse_header(self, header_plus: bytes) -> None:
+            super().parse_header(header_plus)
+            if "," in self.headers.get("COOKIE", ""):
+                lines = get_header_lines(header_plus.partition(b"\r\n")[2])
+                fields = (line.decode("latin-1").partition(":") for line in lines)
+                headers = combine_headers((name, value.strip(" \t")) for name, _, value in fields)
+                self.headers["COOKIE"] = headers["cookie"]
+
+    class Task(WSGITask):  # type: ignore[misc]  # waitress has no annotations
+        """Ends keep-alive while the server stops, so that the caller's next request goes to the next process."""
+
+        def build_response_header(self) -> bytes:
+            if self.channel.server.stopping:
+                self.request.headers["CONNECTION"] = "close"
+            header: bytes = super().build_response_header()
+            return header
+
+    class Channel(HTTPChannel):  # type: ignore[misc]  # waitress has no annotations
+        """A connection that knows since when its caller has been sending one request."""
+
+        error_task_class = JsonErrorTask
+        task_class = Task
+        parser_class = Parser
+        request_began_s = 0.0
+
+        @property
+        def busy(self) -> bool:
+            """Whether a request is about to arrive, is arriving, is running or is being answered."""
+            is_new = not self.request_began_s and time.time() - self.creation_time < _FIRST_BYTE_S
+            return bool(is_new or self.request is not None or self.requests or self.total_outbufs_len)
+
+        def received(self, data: bytes) -> bool:
+            if self.request is None:
+                self.request_began_s = time.monotonic()
+            taken: bool = super().received(data)
+            return taken
+
+        def write_soon(self, data: Any) -> int:
+            if not self.total_outbufs_len:
+                # The caller's time to take the answer begins now, however long the app took to make it.
+                self.last_activity = time.time()
+            written: int = super().write_soon(data)
+            return written
+
+    class Server(TcpWSGIServer):  # type: ignore[misc]  # waitress has no annotations
+        """Ends connections that are slow in either direction, also while an answer waits for its reader."""
+
+        channel_class = Channel
+        stopping = False
+
+        def maintenance(self, now: float) -> None:
+            for channel in list(self.active_channels.values()):
+                idle = channel.last_activity < now - IDLE_S and (not channel.requests or channel.total_outbufs_len)
+                slow = channel.request is not None and channel.request_began_s < time.monotonic() - REQUEST_S
+                if idle or slow:
+                    # At once, not by will_close: that waits until the socket takes bytes, which this one may never do.
+                    channel.handle_close()
+
+        @property
+        def idle(self) -> bool:
+            """Whether nothing is under way and every answer is sent."""
+            return not any(channel.busy for channel in list(self.active_channels.values()))
+
+    # One line for each request that waits for a thread would fill a device's log.
+    logging.getLogger("waitress.queue").setLevel(logging.ERROR)
+    adjustments = Adjustments(
+        sockets=[listening], threads=THREADS, ident="edgewater", backlog=BACKLOG_MAX, connection_limit=connections_max,
+        cleanup_interval=_UPKEEP_S, channel_timeout=int(IDLE_S), max_request_header_size=HEAD_BYTES_MAX,
+        # Waitress refuses what is as large as its limit. Nothing is written to files: flash wears out.
+        max_request_body_size=body_bytes_max + 1, inbuf_overflow=body_bytes_max + 1,
+        outbuf_overflow=2 * _OUTPUT_BYTES_MAX, outbuf_high_watermark=_OUTPUT_BYTES_MAX, log_socket_errors=False,
+        asyncore_use_poll=True, server_name=listening.getsockname()[0],
+    )  # fmt: skip
+    dispatcher = ThreadedTaskDispatcher()
+    dispatcher.set_thread_count(THREADS)
+    place = (listening.family, listening.type, listening.proto, listening.getsockname())
+    return Server(app, {}, True, listening, dispatcher=dispatcher, adj=adjustments, sockinfo=place, bind_socket=False)
+
+
+def _refusal(error: Any, body_bytes_max: int) -> str:
+    if error.code == 413:
+        return f"the body exceeds http_body_bytes_max of {body_bytes_max} bytes"
+    if error.code == 431:
+        return f"the request's head exceeds {HEAD_BYTES_MAX} bytes"
+    return f"{error.reason}: {error.body}"

@@ -1,0 +1,356 @@
+"""One function's process, seen from the agent: started, listened to, answered, ended, started again.
+
+**Delivery**: an answer goes to the process that sent the batch, never to the one after it (`run_number`). A message
+whose call may have started is never delivered again and counts as missed; the process's other messages are kept.
+**Bounds**: at most IN_HAND_MAX messages are at a process, and none is sent while an earlier one does not fit the
+socket. A process that breaks the protocol - a frame over its limit, more than UNANSWERED_MAX batches of a stream
+without an answer - is killed and started again with back-off: RESTART_MIN_S, doubling to RESTART_MAX_S, reset after
+RAN_WELL_S."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Protocol
+
+from edgewater.errors import DecodeError
+from edgewater.protocol.call_messages import REPLY_MARGIN_S, TIMEOUT_MAX_S, Call, Reply, device_clock_s
+from edgewater.system.backoff import Backoff
+
+from .api import Declaration
+from .child_main import IN_HAND_MAX, UNANSWERED_MAX
+from .ipc_messages import (
+    Answer,
+    Batch,
+    Deliver,
+    FrameReader,
+    FromAgent,
+    FromFunction,
+    Listen,
+    Load,
+    Rows,
+    Stop,
+    Stopped,
+    Taken,
+    decode_from_function,
+    encode,
+)
+from .mailbox import Mailbox
+
+__all__ = ["ROOT", "FunctionProcess", "Process", "Source", "Start", "start_process"]
+
+RESTART_MIN_S = 0.2
+RESTART_MAX_S = 30.0
+RAN_WELL_S = 10.0
+_EXIT_TIMEOUT_S = 2.0
+_LOADING_GRACE_S = 0.2
+_RESTARTS = Backoff(RESTART_MIN_S, RESTART_MAX_S)
+_RECEIVE_BYTES = 256 * 1024
+ROOT = Path(__file__).resolve().parents[2]
+# -I: neither the environment nor the current folder decides what is imported; so the package's place is given.
+# -u: what a function prints is in the log when it is printed, not when a buffer is full.
+_BOOT = (
+    "import sys; sys.path.insert(0, sys.argv[1]); from edge_agent.functions.child_main import main; "
+    "main(int(sys.argv[2]), int(sys.argv[3]))"
+)
+
+
+class Process(Protocol):
+    """A function's process: its id is its own, and its group's, until `wait` has returned."""
+
+    pid: int
+
+    def kill_group(self) -> None:
+        """End it and what it has started (in its group), at once; nothing when it has ended."""
+
+    def wait(self) -> int | None:
+        """Its exit status (negative: the signal that ended it), after its end; None when nobody knows."""
+
+
+Start = Callable[[], tuple[Process, socket.socket]]
+
+
+class FreshProcess(subprocess.Popen[bytes]):
+    """A process started afresh, by the agent itself."""
+
+    def kill_group(self) -> None:
+        """As `Process` says."""
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(self.pid, signal.SIGKILL)
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """A function file, or with `builtin` a module of this package."""
+
+    path: str
+    builtin: bool = False
+
+
+def functions_environment() -> dict[str, str]:
+    """The agent's environment without its brokers' URLs: their passwords are not the functions' business."""
+    return {name: value for name, value in os.environ.items() if not (name.startswith("EDGEWATER_") and "://" in value)}
+
+
+def start_process() -> tuple[FreshProcess, socket.socket]:
+    """A new child (`child.py`) in a session of its own, and the agent's end of its socket."""
+    ours, theirs = socket.socketpair()
+    with theirs:
+        descriptor = theirs.fileno()
+        process = FreshProcess(
+            [sys.executable, "-I", "-u", "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
+            pass_fds=(descriptor,),
+            stdin=subprocess.DEVNULL,
+            # What a function prints is for people to read: it goes where the agent's log goes.
+            stdout=2,
+            start_new_session=True,
+            env=functions_environment(),
+        )
+    ours.setblocking(False)
+    return process, ours
+
+
+@dataclass(slots=True)
+class FunctionProcess:
+    """One function of one source; `name` is empty until the first process of the source told which it is."""
+
+    source: Source
+    name: str
+    batch_rows: int
+    flush_interval_s: float
+    start_process: Start = start_process
+    state: str = "new"
+    version: bytes = b""
+    run_number: int = 0
+    starts: int = 0
+    failures: int = 0
+    start_at_s: float = 0.0
+    started_at_s: float = 0.0
+    kill_at_s: float = float("inf")
+    stop_by_s: float = float("inf")
+    loaded: bool = False
+    finished: bool = False
+    """Whether the process has confirmed that it sent everything after Stop."""
+    unanswered: deque[str] = field(default_factory=deque)
+    """The streams of its batches that are not answered for, in order."""
+    submitted_rows: int = 0
+    """Rows of all its batches that nobody has answered for, those of ended processes too."""
+    held_rows: int = 0
+    """Rows that wait at the process, since the spool has not taken the ones before."""
+    buffered_rows: int = 0
+    """A lower bound for the rows that the process has not sent yet, from its last report."""
+    calls: int = 0
+    failed: int = 0
+    missed: int = 0
+    refused: int = 0
+    left_out: int = 0
+    trouble: str = ""
+    """Why its last call has less rows than it returned values."""
+    rows: int = 0
+    last_error: str = ""
+    declaration: Declaration | None = None
+    mailbox: Mailbox | None = None
+    given: deque[Deliver | Rows] = field(default_factory=deque)
+    """Messages that were sent to the process and are not Taken yet, oldest first."""
+    call_deadlines_s: dict[str, float] = field(default_factory=dict)
+    """The deadlines of gateway calls in flight, by call id."""
+    lost: int = 0
+    """Messages that ended with a process of this function."""
+    not_run: str = ""
+    """Why another function of the same file is not run."""
+    duplicates: set[str] = field(default_factory=set)
+    """Functions of the same file that are not run because another file uses their names."""
+    unheard: bool = False
+    """It is not to run, and what it sent before it was ended is not taken."""
+    topic_refused: str = ""
+    """Why the broker does not let the agent subscribe to the function's topic."""
+    process: Process | None = None
+    connection: socket.socket | None = None
+    reader: FrameReader = field(default_factory=FrameReader)
+    unsent: bytearray = field(default_factory=bytearray)
+
+    def start(self, now_s: float) -> socket.socket:
+        """Start the process; the socket to listen at."""
+        self.process, self.connection = self.start_process()
+        self.reader = FrameReader()
+        self.state, self.started_at_s, self.unanswered = "starting", now_s, deque()
+        self.unsent.clear()
+        self.run_number += 1
+        self.starts += 1
+        self.calls = self.failed = self.missed = self.refused = self.held_rows = self.left_out = 0
+        self.trouble = ""
+        self.loaded = self.finished = False
+        self.send(Load(self.source.builtin, self.source.path, self.name, self.batch_rows, self.flush_interval_s))
+        return self.connection
+
+    def send(self, message: FromAgent) -> None:
+        """Tell the process something; one that is gone is noticed elsewhere, and one that does not read keeps the rest
+        waiting in `unsent` (see `send_unsent`)."""
+        if self.connection is not None:
+            self.unsent += encode(message)
+            self.send_unsent()
+
+    def listen(self, listening: socket.socket, bounds: Listen) -> None:
+        """Hand the process the listening socket of its WSGI app; the agent keeps it too."""
+        if self.connection is not None:
+            try:
+                # The first frame after Load, which the process has read: the socket's buffer is empty.
+                socket.send_fds(self.connection, [encode(bounds)], [listening.fileno()])
+            except OSError as error:
+                self.last_error = f"does not take its listening socket: {error}"
+                self.kill()
+
+    def send_unsent(self) -> None:
+        """Send what did not fit the socket's buffer, as far as it fits now."""
+        while self.unsent and self.connection is not None:
+            try:
+                sent = self.connection.send(self.unsent)
+            except BlockingIOError:
+                return
+            except OSError as error:
+                if self.state != "stopping":  # A stopping process exits without waiting for its last answers.
+                    self.last_error = f"does not listen: {error}"
+                self.unsent.clear()
+                return
+            del self.unsent[:sent]
+
+    @property
+    def in_hand(self) -> int:
+        """The number of messages at the process."""
+        return len(self.given)
+
+    @property
+    def backlog(self) -> int:
+        """The largest number of batches of one stream for which the process awaits the spool's answer."""
+        return max(Counter(self.unanswered).values(), default=0) if self.process is not None else 0
+
+    @property
+    def calls_remaining_s(self) -> float:
+        """The time for which a gateway may still be waiting for a call in flight."""
+        remaining_s = max(self.call_deadlines_s.values(), default=float("-inf")) - device_clock_s()
+        return min(remaining_s, TIMEOUT_MAX_S) + REPLY_MARGIN_S
+
+    @property
+    def takes_more(self) -> bool:
+        """Whether the process may be given another message."""
+        return self.state == "running" and self.in_hand < IN_HAND_MAX and not self.unsent
+
+    @property
+    def problem(self) -> str:
+        """What troubles it now; nothing when all is well."""
+        return self.last_error or self.trouble or self.topic_refused or self.not_run
+
+    @property
+    def missed_in_all(self) -> int:
+        """Calls that the timer left out, and messages that never came to a call."""
+        return self.missed + self.missed_messages
+
+    @property
+    def missed_messages(self) -> int:
+        """Messages that were dropped from the mailbox or whose call was cut short."""
+        return self.lost + (0 if self.mailbox is None else self.mailbox.missed)
+
+    def give(self, thing: Deliver | Rows) -> None:
+        """Give the process a message or rows, when `takes_more`."""
+        self.given.append(thing)
+        self.send(thing)
+
+    def give_call(self, call: Call) -> None:
+        """Send the process a gateway call."""
+        self.call_deadlines_s[call.id] = call.deadline_s
+        self.send(call)
+
+    def reclaim_messages(self) -> tuple[list[Deliver | Rows], int]:
+        """Return the messages that an ended process never started on, and the number that are lost."""
+        # Messages are processed in order, so only the oldest can have been in a call.
+        lost = 0 if self.finished else min(1, len(self.given))
+        unprocessed = list(self.given)[lost:]
+        self.given.clear()
+        self.lost += lost
+        return unprocessed, lost
+
+    def receive(self) -> list[FromFunction]:
+        """What the process said. EOFError when it is gone, DecodeError when it breaks the protocol."""
+        assert self.connection is not None, "nobody listens to a process without a connection"
+        try:
+            data = self.connection.recv(_RECEIVE_BYTES)
+        except BlockingIOError:
+            return []
+        except ConnectionResetError:
+            data = b""
+        if not data:
+            raise EOFError("the process has ended")
+        messages = [decode_from_function(frame) for frame in self.reader.feed(data)]
+        self.unanswered += [message.stream for message in messages if isinstance(message, Batch)]
+        for message in messages:
+            if isinstance(message, Taken):
+                if not self.given:
+                    raise DecodeError("the process has taken messages that it was not given")
+                self.given.popleft()
+            elif isinstance(message, Reply):
+                self.call_deadlines_s.pop(message.id, None)
+            elif isinstance(message, Stopped):
+                self.finished = True
+        if any(count > UNANSWERED_MAX for count in Counter(self.unanswered).values()):
+            raise DecodeError(
+                f"{len(self.unanswered)} batches without an answer; {UNANSWERED_MAX} of a stream are allowed"
+            )
+        return messages
+
+    def answer(self, run_number: int, refused: str) -> None:
+        """Answer the oldest batch of run `run_number`, if that one still runs."""
+        if run_number == self.run_number and self.connection is not None:
+            self.unanswered.popleft()
+            self.send(Answer(refused))
+
+    def stop(self, now_s: float, patience_s: float) -> None:
+        """Ask the process to send its rows and exit within `patience_s`. A second call can only shorten that time."""
+        if self.process is None:
+            self.state = "stopped"
+            return
+        if self.state != "stopping":
+            self.state = "stopping"
+            self.send(Stop())
+        self.stop_by_s = min(self.stop_by_s, now_s + patience_s)
+        # A file that is still loading has no rows. If its Loaded is already on the way, `mark_loaded` extends this.
+        self.kill_at_s = min(self.kill_at_s, now_s + (patience_s if self.loaded else min(patience_s, _LOADING_GRACE_S)))
+
+    def mark_loaded(self, version: bytes) -> None:
+        """Note that the process has loaded its file and may be calling the function."""
+        self.loaded, self.version, self.kill_at_s = True, version, self.stop_by_s
+        if self.state != "stopping":
+            self.state = "running"
+
+    def expect_exit(self, now_s: float) -> None:
+        """Limit the time that exit handlers and user threads may take after the process has sent everything."""
+        if self.state == "stopping":
+            self.kill_at_s = min(self.kill_at_s, now_s + _EXIT_TIMEOUT_S)
+
+    def kill(self) -> None:
+        """End the process and what it has started, at once."""
+        if self.process is not None:
+            self.process.kill_group()
+
+    def ended(self, now_s: float) -> int | None:
+        """After its socket was closed: end the process for good, and say when to start the next. Its exit status."""
+        assert self.process is not None, "only a process that was started can end"
+        if self.connection is not None:
+            self.connection.close()
+            self.connection = None
+        self.kill()
+        status = self.process.wait()
+        self.process = None
+        self.call_deadlines_s.clear()
+        self.unsent.clear()
+        self.failures = 1 if now_s - self.started_at_s >= RAN_WELL_S else self.failures + 1
+        self.start_at_s = now_s + _RESTARTS.after_s(self.failures)
+        self.state = "stopped" if self.state == "stopping" else "waiting"
+        return status

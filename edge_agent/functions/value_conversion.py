@@ -1,0 +1,139 @@
+"""Turns a value that a function returned into what one column holds, exactly, or says what is wrong with it.
+
+A Python value, and the type of its column:
+
+    None                            null
+    bool (numpy's too)              bool
+    int, and what is an index       int64, exact; beyond 64 bits an error
+    float, and what has a float     float64 (numpy scalars, Decimal, Fraction)
+    str                             string
+    datetime with a zone            timestamp, microseconds UTC
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime, timedelta
+from typing import SupportsFloat
+
+from edgewater import limits
+from edgewater.errors import LimitError, RejectError, quoted
+from edgewater.protocol.reading_values import whole
+
+from .value_warnings import ValueNotes
+
+__all__ = ["Cell", "cell", "microseconds", "text_bytes", "time_of_row"]
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MICROSECOND = timedelta(microseconds=1)
+_INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
+
+Cell = tuple[str, bool | int | float | str]
+"""(the contract's name of a column's type, the value)."""
+
+
+def text_bytes(text: str) -> int:
+    """Size in UTF-8. RejectError for a lone surrogate."""
+    if text.isascii():
+        return len(text)
+    try:
+        return len(text.encode())
+    except UnicodeEncodeError:
+        raise RejectError("has a lone surrogate, which is not UTF-8") from None
+
+
+def time_of_row(value: object, clock_us: int, notes: ValueNotes) -> int:
+    """The time that a function gave a row, in microseconds since 1970-01-01 UTC: from a datetime with a zone, or from
+    a number since 1970 in the unit that its magnitude tells (see `ValueNotes.time_us`). RejectError."""
+    if isinstance(value, datetime):
+        return microseconds(value)
+    number = whole(value)
+    if number is None:
+        if isinstance(value, (bool, str)) or not isinstance(value, SupportsFloat):
+            raise RejectError("is neither a number since 1970 nor a datetime with a time zone")
+        try:
+            return notes.time_us(float(value), clock_us)
+        except (TypeError, ValueError):
+            raise RejectError("is no time") from None
+    return notes.time_us(number, clock_us)
+
+
+def microseconds(value: datetime) -> int:
+    """A datetime with a zone as microseconds since 1970-01-01 UTC. RejectError."""
+    try:
+        zone = value.utcoffset()
+        number = None if zone is None else (value - _EPOCH) // _MICROSECOND
+    except Exception:  # noqa: BLE001 - of pandas, NaT is a datetime until it is asked
+        raise RejectError("is no time; send None where there is none") from None
+    if number is None:
+        raise RejectError("has no time zone; say which one, as datetime.now(timezone.utc)")
+    return number
+
+
+def _is_numpy_bool(value: object) -> bool:
+    kind = type(value)
+    return kind.__module__ == "numpy" and kind.__name__ in ("bool", "bool_")
+
+
+def _text(value: str, column: str, function: str) -> Cell:
+    try:
+        size = text_bytes(value)
+    except RejectError as error:
+        raise RejectError(f"{_whose(value, column, function)} {error}") from None
+    if size > limits.STRING_BYTES_MAX:
+        raise LimitError(
+            f"bytes of the text in column {quoted(column)} of function {function}", size, limits.STRING_BYTES_MAX,
+            "shorten it, or send it in parts",
+        )  # fmt: skip
+    return "string", value if type(value) is str else str.__str__(value)
+
+
+def _whose(value: object, column: str, function: str) -> str:
+    return f"value {quoted(value)} of column {quoted(column)} of function {function}"
+
+
+def cell(value: object, column: str, function: str) -> Cell | None:
+    """What `value` is on the wire; None is null. RejectError names function, column and value."""
+    kind = type(value)
+    if kind is float:
+        return "float64", value  # type: ignore[return-value]  # known from its type
+    if value is None:
+        return None
+    if kind is int and _INT64_MIN <= value <= _INT64_MAX:  # type: ignore[operator]  # likewise
+        return "int64", value  # type: ignore[return-value]
+    if kind is bool:
+        return "bool", value  # type: ignore[return-value]
+    if isinstance(value, str):
+        return _text(value, column, function)
+    if isinstance(value, bool) or _is_numpy_bool(value):
+        return "bool", bool(value)
+    if isinstance(value, datetime):
+        try:
+            return "timestamp", microseconds(value)
+        except RejectError as error:
+            raise RejectError(f"{_whose(value, column, function)} {error}") from None
+    number = whole(value)
+    if number is not None:
+        if not _INT64_MIN <= number <= _INT64_MAX:
+            raise RejectError(f"{_whose(value, column, function)} is beyond 64 bits; send it as text: str(value)")
+        return "int64", number
+    if isinstance(value, SupportsFloat) and not isinstance(value, complex):
+        try:
+            return "float64", float(value)
+        except Exception as error:  # noqa: BLE001 - a user's type may raise anything, and is told what it was
+            raise RejectError(f"{_whose(value, column, function)} gives no float: {error}") from None
+    raise RejectError(f"{_whose(value, column, function)} is {_named(kind)}; {_instead(value)}")
+
+
+def _named(kind: type) -> str:
+    name = kind.__name__
+    return f"{'an' if name[0] in 'aeiouAEIOU' else 'a'} {name}"
+
+
+def _instead(value: object) -> str:
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return "a column takes numbers, text, booleans, times or None: send value.hex() or text"
+    if isinstance(value, (dict, list, tuple, set)):
+        return "a column takes one value a row: give each part a column or row of its own, or send text (json.dumps)"
+    if isinstance(value, date):
+        return "send a datetime with a time zone, or text: value.isoformat()"
+    return "a column takes numbers, text, booleans, times or None: send text, as str(value)"

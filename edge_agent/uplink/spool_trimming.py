@@ -1,0 +1,91 @@
+"""Frees the spool of what the log has: trims acknowledged batches, then closes and forgets drained epochs.
+
+Only acknowledgements count here, never a broker's PUBACK. A close record is sent once the acknowledged seq that drains
+its epoch is on the device's disk, and the epoch is forgotten after it.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from edge_agent.spool.spool import Spool
+from edgewater.errors import RejectError, RetryError
+from edgewater.protocol import topics, wire
+from edgewater.system.crash_points import crash_point
+
+from .broker_failover import BrokerLine
+from .problems import Problems
+from .send_window import Uplink
+
+__all__ = ["Trimming"]
+
+_INTERVAL_S = 0.25
+_COMMITS_A_TRIM = 6
+"""With `commit_interval_s`: what is durable lies on the disk a little longer, and costs half as many writes."""
+
+log = logging.getLogger("edgewater.agent")
+
+
+class Trimming:
+    """Of one spool, for the sender's thread."""
+
+    def __init__(
+        self, spool: Spool, uplink: Uplink, problems: Problems, commit_interval_s: float, *, closes: bool
+    ) -> None:
+        self._spool = spool
+        self._uplink = uplink
+        self._problems = problems
+        self._interval_s = max(_INTERVAL_S, _COMMITS_A_TRIM * commit_interval_s)
+        self._closes = closes
+        self._at_s = 0.0
+        self._shrinks = False
+        """Whether the spool's file is larger than it need be, as after an outage."""
+        self._topic = topics.batch_topic(spool.device)
+        self.acknowledged: dict[int, int] = {}
+        """Epoch -> seq up to which the spool is to be trimmed."""
+
+    @property
+    def due_at_s(self) -> float | None:
+        """When to call `trim`; None while there is nothing to trim."""
+        return self._at_s if self.acknowledged or self._shrinks else None
+
+    def hurry(self) -> None:
+        """Trim without a pause from now on."""
+        self._interval_s, self._at_s = _INTERVAL_S, 0.0
+
+    def trim(self, now_s: float) -> None:
+        """A slice of each epoch, when it is time."""
+        # At once only where a batch found no room.
+        if self.due_at_s is None or (now_s < self._at_s and "append" not in self._problems):
+            return
+        self._at_s = now_s + self._interval_s
+        try:
+            for epoch, acknowledged in list(self.acknowledged.items()):
+                if self._spool.trim(epoch, acknowledged):
+                    self._at_s = now_s
+                else:
+                    del self.acknowledged[epoch]
+            self._shrinks = self._spool.shrink()
+            self._problems.clear("trim")
+        except RetryError as error:
+            self._problems.note("trim", str(error))
+
+    def close_drained(self, line: BrokerLine) -> None:
+        """Say close for each earlier epoch that is drained, once, and forget it. Bridges take it as a hint."""
+        if not line.usable:
+            return
+        for epoch, last_seq in self._uplink.closable():
+            if epoch in self.acknowledged:
+                continue
+            close = wire.encode_close(device=self._spool.device, epoch=epoch, seq_last=last_seq)
+            if self._closes and last_seq and not line.publish(self._topic, close):
+                return
+            crash_point("agent.close")
+            try:
+                self._spool.forget(epoch)
+                self._problems.clear("forget")
+            except (RetryError, RejectError) as error:
+                self._problems.note("forget", str(error))
+                return
+            self._uplink.forget(epoch)
+            log.info("epoch %d is drained at seq %d", epoch, last_seq)

@@ -1,0 +1,196 @@
+"""Times that are written as numbers: since 1970, since a start, as spreadsheets count, or digits as 20240313."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Sequence
+from decimal import Decimal
+
+from edgewater.errors import SettingsError, quoted
+
+from .ambiguity import Answer
+from .columns import Column, Columns, Doubt, is_float
+from .csv_dialect import is_time_name
+from .date_formats import DAY_US
+from .plan import TimePlan
+from .timestamp_parser import UNITS, Times
+
+__all__ = ["NumberTimes"]
+
+_SPREADSHEET_ZERO_US = -25_569 * DAY_US
+"""1899-12-30, from which spreadsheets count days."""
+_TICKS_ZERO_US = -62_135_596_800_000_000
+"""The year 1, from which .NET counts ticks."""
+_EPOCH_S = (631_152_000, 4_102_444_800)
+"""1990 and 2100."""
+_HOUR_NAME = re.compile(r"hour|stunde|heure|hora\b|uhr|\bhh\b|\bstd\b", re.IGNORECASE)
+
+
+class NumberTimes:
+    """What numbers in the columns of a file mean as times."""
+
+    def __init__(self, columns: Columns) -> None:
+        self._columns = columns
+        self._options = columns.options
+
+    def is_epoch(self, column: Column, *, named: bool) -> bool:
+        """Whether it counts from 1970 or another zero that is known. `named`: only if it is called a time."""
+        if not column.is_numeric or (named and not is_time_name(column.name)):
+            return False
+        cells = column.number_examples
+        return _unit_by_size(cells) != "" or _is_compact(cells, (10, 12, 14)) or (
+            named and _is_spreadsheet_days(self._columns.numbers(column))
+        )  # fmt: skip
+
+    def is_compact_day(self, column: Column) -> bool:
+        """Whether it has dates as 20240313."""
+        return column.is_numeric and _is_compact(column.number_examples, (8,)) and (
+            _is_compact(self._columns.numbers(column), (8,))
+        )  # fmt: skip
+
+    def is_hour(self, column: Column) -> bool:
+        """Whether it has hours, as 8, 24 or 0815."""
+        cells = self._columns.cells(column)
+        return bool(cells and _HOUR_NAME.search(column.name)) and all(
+            cell.isdigit() and int(cell) <= 2400 and len(cell) <= 4 for cell in cells
+        )
+
+    def is_year(self, column: Column) -> bool:
+        """Whether it has years, one after the other."""
+        cells = self._columns.cells(column)
+        years = [int(cell) for cell in cells if cell.isdigit() and 1800 <= int(cell) <= 2200]
+        steps = {b - a for a, b in itertools.pairwise(years)}
+        return (
+            bool(cells) and len(years) == len(cells) and is_time_name(column.name) and (steps <= {1} or steps <= {-1})
+        )
+
+    def unit_of(self, column: Column) -> tuple[str, int, bool]:
+        """Unit of a column of numbers, what its 0 means, and whether the user said so."""
+        cells = self._columns.numbers(column)
+        options = self._options
+        if options.start:
+            return self._counted(column)
+        if not options.time_unit:
+            if _is_compact(column.number_examples, (8, 10, 12, 14)) or self.is_year(column):
+                return "", 0, False
+            unit = _unit_by_size(column.number_examples)
+            if _are_rounded(column.number_examples, unit):
+                raise self._rounded(column, unit)
+            if not unit and _is_spreadsheet_days(cells):
+                unit = "days"
+            if unit:
+                return unit, _zero_of(unit), False
+            raise self._elapsed(column, cells)
+        if options.time_unit not in UNITS:
+            raise SettingsError(f"--time-unit is {quoted(options.time_unit)}; use one of {', '.join(UNITS)}")
+        return options.time_unit, _zero_of(options.time_unit), False
+
+    def _rounded(self, column: Column, unit: str) -> Doubt:
+        return Doubt(
+            f"column {quoted(column.name)} has times such as {column.number_examples[0]}: a spreadsheet or program has "
+            "rounded them, and which row was when is lost. Better export the file anew",
+            [
+                Answer(option="--time COLUMN", field="time", meaning="another column has the times"),
+                Answer(
+                    option=f"--time-unit {unit or 's'}", field="time_unit", value=unit or "s",
+                    meaning="take them as they are: many rows then have one time",
+                ),
+            ],
+            self._columns.survey,
+        )  # fmt: skip
+
+    def _counted(self, column: Column) -> tuple[str, int, bool]:
+        zone = self._options.timezone
+        try:
+            start = Times(TimePlan(indexes=(0,), zone=zone or "UTC")).read([[self._options.start]])[0]
+        except ValueError:
+            start = None
+        if start is None:
+            raise SettingsError(f"--start is {quoted(self._options.start)}; write it as 2024-03-13T08:00:00")
+        unit = self._options.time_unit or _unit_of_elapsed(column.name)
+        return unit, start, True
+
+    def _elapsed(self, column: Column, cells: Sequence[str]) -> Doubt:
+        unit = _unit_of_elapsed(column.name)
+        answers = [
+            Answer(
+                option="--start TIME", field="start", value="",
+                meaning=f"when it began: the numbers are {unit} since then, as --start 2024-03-13T08:00:00",
+            )
+        ]  # fmt: skip
+        numbers = [float(cell.replace(",", ".")) for cell in cells[:2] if is_float(cell)]
+        if numbers and all(20_000 <= number <= 80_000 for number in numbers):
+            answers.append(
+                Answer(option="--time-unit days", field="time_unit", value="days", meaning="days as spreadsheets count")
+            )
+        return Doubt(
+            f"column {quoted(column.name)} counts from a start ({', '.join(cells[:3])}, ...)",
+            answers,
+            self._columns.survey,
+        )
+
+
+def _zero_of(unit: str) -> int:
+    return {"days": _SPREADSHEET_ZERO_US, "ticks": _TICKS_ZERO_US}.get(unit, 0)
+
+
+def _unit_by_size(cells: Sequence[str]) -> str:
+    """s, ms, us, ns or ticks when all cells lie between 1990 and 2100 in it, else nothing."""
+    for unit in ("s", "ms", "us", "ticks", "ns"):
+        low, high = (Decimal(limit * 1_000_000 - _zero_of(unit)) / UNITS[unit] for limit in _EPOCH_S)
+        if unit == "s":
+            low = Decimal(900_000_000)
+        if cells and all(is_float(cell) and low <= Decimal(cell.replace(",", ".")) < high for cell in cells):
+            return unit
+    return ""
+
+
+def _are_rounded(cells: Sequence[str], unit: str) -> bool:
+    """Whether numbers as 1.71032E+12 lack the digits that tell seconds apart."""
+    found = [re.fullmatch(r"(\d+)[.,]?(\d*)[eE]\+?(\d+)", cell) for cell in cells]
+    if not any(found):
+        return False
+    digits = max(len(each[1] + each[2]) for each in found if each is not None)
+    exponent = max(int(each[3]) for each in found if each is not None)
+    return digits <= exponent - {"ms": 3, "us": 6, "ticks": 7, "ns": 9}.get(unit, 0)
+
+
+def _is_compact(cells: Sequence[str], lengths: Sequence[int]) -> bool:
+    """Whether all cells are as 20240313 or 202403130800."""
+    if not cells or any(not cell.partition(".")[0].isdigit() for cell in cells):
+        return False
+    whole = {len(cell.partition(".")[0]) for cell in cells}
+    if len(whole) != 1 or not whole <= set(lengths) or (whole != {14} and any("." in cell for cell in cells)):
+        return False
+    try:
+        times = [Times(TimePlan(indexes=(0,))).read([[cell]])[0] for cell in cells]
+        return None not in times and all(1950 <= int(cell[:4]) <= 2100 for cell in cells)
+    except ValueError:
+        return False
+
+
+def _is_spreadsheet_days(cells: Sequence[str]) -> bool:
+    """Whether numbers are days since 1899 with a time of day: their fractions are whole seconds, others' rarely."""
+    doubt = 1.0
+    for cell in cells[:100]:
+        if not is_float(cell) or not 20_000 <= float(cell.replace(",", ".")) <= 80_000:
+            return False
+        fraction = cell.replace(",", ".").partition(".")[2]
+        if len(fraction) < 5:
+            continue
+        seconds = Decimal("0." + fraction) * 86_400
+        tolerance = Decimal(86_400) / Decimal(10) ** len(fraction)
+        if abs(seconds - round(seconds)) > max(tolerance, Decimal("0.0001")):
+            return False
+        doubt *= min(1.0, float(2 * tolerance))
+    return doubt < 1e-3
+
+
+def _unit_of_elapsed(name: str) -> str:
+    lowered = name.lower()
+    if re.search(r"(?<![a-z])(ms|msec|millis\w*)(?![a-z])", lowered):
+        return "ms"
+    if re.search(r"(?<![a-z])(us|µs|micros\w*)(?![a-z])", lowered):
+        return "us"
+    return "days" if re.search(r"(?<![a-z])(days?|tage?)(?![a-z])", lowered) else "s"

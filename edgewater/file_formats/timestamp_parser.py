@@ -1,0 +1,349 @@
+"""A column of times as microseconds since 1970 UTC, as a plan says it is spelled.
+
+Texts repeat: a day's date stands in all of its rows, a time of day in each day. So both are read once and looked up;
+where there are seconds, minutes and seconds are, which are far fewer.
+
+An hour that a zone has twice, when its clocks go back, is told apart by the order of rows: the second time begins where
+a device's rows step back. One that it does not have, when they go forward, is no time (`Timeline.gap_us`).
+"""
+
+from __future__ import annotations
+
+import difflib
+import functools
+import re
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from decimal import Decimal, InvalidOperation
+
+from edgewater.errors import SettingsError, quoted
+from edgewater.limits import TIME_US_MAX, TIME_US_MIN
+
+from .date_formats import DAY_US, SECOND_US, Clock, clock_of, day_us, moment, offset_of
+from .plan import TimePlan
+
+__all__ = ["UNITS", "Times", "zone_of"]
+
+UNITS = {
+    "s": Decimal(1_000_000), "ms": Decimal(1000), "us": Decimal(1), "ns": Decimal("0.001"), "days": Decimal(DAY_US),
+    "ticks": Decimal("0.1"),
+}  # fmt: skip
+"""Unit -> microseconds. A tick is that of .NET: 100 nanoseconds."""
+LOCAL_UNITS = frozenset({"days", "ticks"})
+"""What counts from a midnight of the clock on the wall, not from one in UTC."""
+_REMEMBERED_MAX = 100_000
+"""Texts that a cache holds."""
+_HOUR_US = 3_600_000_000
+_MINUTE = re.compile(r"(?:[01]?\d|2[0-3]):[0-5]\d", re.ASCII)
+_SECOND = re.compile(r":([0-5]\d)(?:\.(\d{1,12}))?(Z|[+-]\d\d:?\d\d)?", re.ASCII)
+"""What follows the minute, in its commonest spelling: any minute can have it."""
+_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - times by a clock on the wall are added to it
+_State = tuple[int, int, int]
+"""Of a device on the day of a change: its last time by the clock, 1 in the second of two equal hours, its last step."""
+
+
+def zone_of(name: str) -> tzinfo:
+    """The zone of an IANA name or of an offset as +01:00; SettingsError names those that are spelled alike."""
+    import zoneinfo
+
+    if not name or name.upper() == "UTC":
+        return UTC
+    if name[0] in "+-":
+        try:
+            return timezone(timedelta(microseconds=offset_of(name)))
+        except ValueError as error:
+            raise SettingsError(f"timezone {quoted(name)}: {error}; write it as +01:00 or Europe/Berlin") from None
+    try:
+        return zoneinfo.ZoneInfo(name)
+    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError, RecursionError):  # the last: looked for as a module
+        known = {zone.lower(): zone for zone in zoneinfo.available_timezones()}
+    if not known:
+        raise SettingsError(f"timezone {quoted(name)}: this machine has no time zones; install tzdata")
+    ends = sorted(zone for lowered, zone in known.items() if lowered.rpartition("/")[2] == name.lower())
+    near = [known[found] for found in difflib.get_close_matches(name.lower(), known, n=3)]
+    hint = " or ".join((ends or near)[:3])
+    raise SettingsError(
+        f"there is no timezone {quoted(name)}; " + (f"did you mean {hint}?" if hint else "write it as Europe/Berlin")
+    )
+
+
+class _Texts(dict[str, int]):
+    """Text -> what it was read as. ValueError for what cannot be read."""
+
+    def __init__(self, read: Callable[[str], int]) -> None:
+        self._read = read
+
+    def __missing__(self, text: str) -> int:
+        if len(self) >= _REMEMBERED_MAX:
+            self.clear()
+        found = self[text] = self._read(text)
+        return found
+
+
+def _naive(text: str, *, iso: bool) -> int:
+    clock = clock_of(text, iso=iso)
+    if clock.offset_us is not None:
+        raise ValueError("it has a zone")
+    return clock.us
+
+
+def _aware(text: str, *, iso: bool) -> int:
+    clock = clock_of(text, iso=iso)
+    if clock.offset_us is None:
+        raise ValueError("it has no zone")
+    return clock.us - clock.offset_us
+
+
+def _second(text: str, *, aware: bool) -> int:
+    found = _SECOND.fullmatch(text)
+    if found is None or (found[3] is not None) != aware:
+        raise ValueError("it is spelled otherwise")
+    offset_us = offset_of(found[3]) if aware else 0
+    return int(found[1]) * SECOND_US + int((found[2] or "0")[:6].ljust(6, "0")) - offset_us
+
+
+def _joined(columns: Sequence[Sequence[str]]) -> list[list[str]]:
+    """Columns of year, month, day, hour, minute and second as one of dates and one of times of day."""
+    days = ["-".join(map(str.strip, row)) for row in zip(*columns[:3], strict=True)]
+    clocks = [":".join(cell.strip().zfill(2) for cell in row) for row in zip(*columns[3:], strict=True)] or [
+        "0:00"
+    ] * len(days)
+    return [days, [clock if ":" in clock else clock + ":00" for clock in clocks]]
+
+
+class Times:
+    """Reads a file's times in their order; `states` is what `Position` keeps of it."""
+
+    def __init__(self, plan: TimePlan, states: dict[str, _State] | None = None) -> None:
+        self._plan = plan
+        self._zone = zone_of(plan.zone)
+        self._days = _Texts(lambda text: day_us(text, plan.order))
+        self._clocks = {
+            (aware, iso): _Texts(functools.partial(_aware if aware else _naive, iso=iso))
+            for aware in (False, True)
+            for iso in (False, True)
+        }
+        self._minutes = {mark: _Texts(functools.partial(self._minute, mark=mark)) for mark in ("T", " ", "")}
+        self._seconds = {aware: _Texts(functools.partial(_second, aware=aware)) for aware in (False, True)}
+        self._offsets: dict[int, int | None] = {}
+        self._by_minute: dict[int, tuple[int, int]] = {}
+        fixed = self._zone.utcoffset(None)
+        self._fixed_us = None if fixed is None else fixed // timedelta(microseconds=1)
+        self.states = dict(states or {})
+        self.gap_us = -1
+        """How far into an hour that does not exist the times reach; -1: there are none."""
+        self.gap_text = ""
+        self.winter_offset_hours = 0
+        self.twice: set[int] = set()
+        """Days on which an hour stood twice."""
+
+    # -- texts -------------------------------------------------------------------------------------------------
+
+    def read(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None = None) -> list[int | None]:
+        """The times of some rows; None for what is none (`reason` says why). `keys`: the device of each row."""
+        if self._plan.unit:
+            local = [self._number(cell) for cell in columns[0]] if self._plan.unit else []
+            if self._plan.unit not in LOCAL_UNITS or self._plan.counted:
+                return local
+            return self._from_wall(local, keys)
+        if self._plan.interval_us:
+            return [self._in_day(day, number) for day, number in zip(*columns, strict=True)]
+        if len(columns) > 2:
+            columns = _joined(columns)
+        for look_up in (self._by_minutes, self._by_clocks):
+            for aware in (False, True):
+                try:
+                    found = look_up(columns, aware=aware)
+                except ValueError:
+                    continue
+                return found if aware else self._from_wall(found, keys)
+        return self._one_by_one(columns, keys)
+
+    def _by_minutes(self, columns: Sequence[Sequence[str]], *, aware: bool) -> list[int | None]:
+        """Where several rows have one minute, and end alike, as :15 or :15.250Z. ValueError: elsewhere."""
+        cells = columns[-1]
+        first = cells[0] if cells else ""
+        cut = first.find(":") + 3 - len(first)
+        if not cells[1:] or cells[1][:cut] != first[:cut]:
+            raise ValueError("each row has a minute of its own")
+        minutes = self._minutes["" if len(columns) == 2 else "T" if "T" in first else " "]
+        seconds = self._seconds[aware]
+        if len(columns) == 1:
+            return [minutes[cell[:cut]] + seconds[cell[cut:]] for cell in cells]
+        days = self._days
+        return [days[day] + minutes[cell[:cut]] + seconds[cell[cut:]] for day, cell in zip(*columns, strict=True)]
+
+    def _minute(self, text: str, mark: str) -> int:
+        """2024-03-13 08:00, or 08:00 where there is no mark."""
+        day, _, clock = text.partition(mark) if mark else ("", "", text)
+        if _MINUTE.fullmatch(clock) is None:
+            raise ValueError("it is spelled otherwise")
+        us = (int(clock[:-3]) * 60 + int(clock[-2:])) * 60 * SECOND_US
+        return us + self._days[day] if mark else us
+
+    def _by_clocks(self, columns: Sequence[Sequence[str]], *, aware: bool) -> list[int | None]:
+        days, clocks = self._days, self._clocks[aware, False]
+        if len(columns) == 2:
+            return [days[day] + clocks[clock] for day, clock in zip(*columns, strict=True)]
+        cells = columns[0]
+        first = cells[0] if cells else ""
+        mark = "T" if "T" in first else " "
+        if mark not in first.strip():
+            if aware:
+                raise ValueError("dates have no zone")
+            return [days[cell] for cell in cells]
+        clocks = self._clocks[aware, mark == "T"]
+        return [days[day] + clocks[clock] for cell in cells for day, _, clock in (cell.partition(mark),)]
+
+    def _in_day(self, day: str, number: str) -> int | None:
+        """The beginning of a numbered interval. Those of a day count on when its clocks change, so it has 23 or 25
+        hours of them."""
+        try:
+            midnight = self._days[day]
+            passed = (int(number) - self._plan.first_interval) * self._plan.interval_us
+        except ValueError:
+            return None
+        begin, end = (us - self._offset(us, 0) for us in (midnight, midnight + DAY_US))
+        return begin + passed if 0 <= passed < end - begin else None
+
+    def _one(self, cells: Sequence[str]) -> Clock:
+        if len(cells) == 1:
+            try:
+                return moment(cells[0], self._plan.order)
+            except ValueError:
+                return Clock(self._days[cells[0]], None)
+        clock = clock_of(cells[1])
+        return Clock(self._days[cells[0]] + clock.us, clock.offset_us)
+
+    def _one_by_one(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None) -> list[int | None]:
+        found: list[int | None] = []
+        naive: list[int | None] = []
+        for cells in zip(*columns, strict=True):
+            try:
+                us, offset_us = self._one(cells)
+            except ValueError:
+                us, offset_us = None, None
+            found.append(None if us is None or offset_us is None else us - offset_us)
+            naive.append(us if offset_us is None else None)
+        walls = self._from_wall(naive, keys)
+        return [wall if us is None else us for us, wall in zip(found, walls, strict=True)]
+
+    def reason(self, cells: Sequence[str]) -> str:
+        """Why these cells of one row are no time."""
+        if not any(cell.strip() for cell in cells):
+            return "the time is missing"
+        if self._plan.interval_us:
+            return f"{quoted(cells[1])} of {quoted(cells[0])} is no interval of a day"
+        if len(cells) > 2:
+            cells = [each[0] for each in _joined([[cell] for cell in cells])]
+        try:
+            if self._plan.unit:
+                return f"time {quoted(cells[0])} is no number, or outside the years 1 to 9999"
+            us, _ = self._one(cells)
+        except ValueError as error:
+            return f"time: {error}"
+        return f"{_EPOCH + timedelta(microseconds=us)} does not exist in {self._plan.zone}: the clocks went forward"
+
+    # -- numbers -----------------------------------------------------------------------------------------------
+
+    def _number(self, cell: str) -> int | None:
+        unit = self._plan.unit
+        try:
+            if unit != "days":
+                us = self._plan.start_us + int(Decimal(cell.replace(",", ".")) * UNITS[unit] // 1)
+            else:
+                us = self._plan.start_us + _of_days(Decimal(cell.replace(",", ".")))
+        except (InvalidOperation, ValueError, OverflowError):
+            return None
+        return us if TIME_US_MIN <= us <= TIME_US_MAX else None
+
+    # -- the clock on the wall ---------------------------------------------------------------------------------
+
+    def _from_wall(self, local: list[int | None], keys: Sequence[str] | None) -> list[int | None]:
+        """From times by a clock in the plan's zone to UTC."""
+        fixed = self._fixed_us
+        if fixed == 0:
+            return local
+        if fixed is not None:
+            return [None if us is None else us - fixed for us in local]
+        found: list[int | None] = []
+        offsets = self._offsets
+        for at, us in enumerate(local):
+            if us is None:
+                found.append(None)
+                continue
+            day = us // DAY_US
+            offset = offsets[day] if day in offsets else self._offset_of_day(day)
+            if offset is not None:
+                found.append(us - offset)
+            else:
+                found.append(self._on_a_day_of_change(us, "" if keys is None else keys[at]))
+        if local and local[-1] is not None and offsets[local[-1] // DAY_US] is not None:
+            self.states.clear()
+        return found
+
+    def _offset_of_day(self, day: int) -> int | None:
+        """The offset that holds all day, or None."""
+        times = (day * DAY_US, day * DAY_US + DAY_US // 2, (day + 1) * DAY_US - 1)
+        found = {self._offset(us, fold) for us in times for fold in (0, 1)}
+        self._offsets[day] = offset = found.pop() if len(found) == 1 else None
+        return offset
+
+    def _both_offsets(self, us: int) -> tuple[int, int]:
+        """Before and behind a change of the clocks; twice the same elsewhere. They change at full minutes."""
+        minute = us // 60_000_000
+        found = self._by_minute.get(minute)
+        if found is None:
+            if len(self._by_minute) >= _REMEMBERED_MAX:
+                self._by_minute.clear()
+            found = self._by_minute[minute] = (self._offset(us, 0), self._offset(us, 1))
+        return found
+
+    def _offset(self, us: int, fold: int) -> int:
+        wall = (_EPOCH + timedelta(microseconds=us)).replace(tzinfo=self._zone, fold=fold)
+        offset = wall.utcoffset()
+        assert offset is not None, "a zone has one"
+        return offset // timedelta(microseconds=1)
+
+    def _on_a_day_of_change(self, us: int, key: str) -> int | None:
+        first, second = self._both_offsets(us)
+        last, fold, step = self.states.get(key, (0, 0, 0))
+        if first < second:
+            self._note_gap(us, first)
+            return None
+        fold = 0 if first == second else self._second_time(us, last, fold, step)
+        self.states[key] = (us, fold, abs(us - last) or step)
+        return us - (second if fold else first)
+
+    def _second_time(self, us: int, last: int, fold: int, step: int) -> int:
+        """Whether a time in an hour that comes twice is in the second one."""
+        day = us // DAY_US
+        before, behind = self._both_offsets(last)
+        inside = before > behind and last // DAY_US == day
+        forward = -1 if self._plan.descending else 1
+        if not inside:
+            return int(self._plan.descending and day in self._plan.twice)
+        # Hourly rows repeat the time itself; rows that come more often step back.
+        if (us - last) * forward < 0 or (us == last and step >= _HOUR_US):
+            self.twice.add(day)
+            return 0 if self._plan.descending else 1
+        return fold
+
+    def _note_gap(self, us: int, first: int) -> None:
+        # The gap begins where the offset before it would still hold.
+        begin = us
+        while self._offset(begin - 60_000_000, 0) < self._offset(begin - 60_000_000, 1):
+            begin -= 60_000_000
+        if us - begin > self.gap_us:
+            self.gap_us = us - begin
+            self.gap_text = str(_EPOCH + timedelta(microseconds=us))
+            self.winter_offset_hours = first // _HOUR_US
+
+
+def _of_days(days: Decimal) -> int:
+    """Microseconds of a spreadsheet's days, whose fraction is rounded: to the full second that it can stand for."""
+    seconds = days * 86_400
+    digits = max(0, -int(days.as_tuple().exponent))
+    if abs(seconds - round(seconds)) * 10**digits <= 43_200:
+        return round(seconds) * 1_000_000
+    return round(seconds * 1000) * 1000

@@ -1,0 +1,62 @@
+"""Our top-level packages keep working beside a person's own `lake.py` or `deploy.py`.
+
+A script's folder comes first on the import path, so there `import lake.stores.paths` would find the person's
+file. Whoever
+needs another package of ours has it loaded from where this one is. A person's file is in the way only where their code
+imports it itself: then one line says to rename it.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib import import_module
+
+from .errors import StopError
+
+__all__ = ["NameTakenError", "load_ours", "no_attribute"]
+
+_ROOT = os.path.dirname(os.path.dirname(__file__))
+
+
+class NameTakenError(StopError, ImportError):
+    """A person's module has the name of a package of ours."""
+
+    def __init__(self, package: str, file: str) -> None:
+        text = f"{file} has the name of a package that Edgewater needs here; rename it, for instance my_{package}.py"
+        super().__init__(text)
+
+
+def load_ours(package: str) -> None:
+    """Load our top-level `package`, whatever else has its name. NameTakenError when the other one is loaded already."""
+    known = sys.modules.get(package)
+    if known is None:
+        sys.path.insert(0, _ROOT)
+        try:
+            import_module(package)
+        finally:
+            sys.path.remove(_ROOT)
+    elif os.path.dirname(os.path.dirname(known.__file__ or "")) != _ROOT:
+        raise NameTakenError(package, known.__file__ or package)
+
+
+def no_attribute(package: str, name: str) -> Exception:
+    """Return the error for the `__getattr__` of our `package` to raise when it has no attribute `name`.
+
+    It names a user's file with the package's name, if there is one, because the user may have meant that file. It is
+    an AttributeError, on which `hasattr` and `from package import submodule` rely, except in an import that must fail.
+    """
+    from importlib.util import find_spec
+
+    missing = f"module {package!r} has no attribute {name!r}"
+    files = (os.path.join(folder, f"{package}.py") for folder in sys.path)
+    file = next(filter(os.path.isfile, files), None)
+    if file is None or name.startswith("__") or not name.isidentifier() or find_spec(f"{package}.{name}"):
+        return AttributeError(missing)
+    taken = NameTakenError(package, file)
+    # `from package import name` would replace an AttributeError with a message that does not mention the file. Only
+    # the caller's frame tells that statement from `hasattr`.
+    caller = sys._getframe(1).f_back  # noqa: SLF001 - documented, and cheaper for a device than importing inspect
+    if caller is not None and caller.f_globals.get("__package__") == "importlib":
+        return taken
+    return AttributeError(f"{missing}: {taken}")

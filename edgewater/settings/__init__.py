@@ -1,0 +1,1 @@
+"""Declare settings, and load them from TOML files, environment variables and flags."""

@@ -1,0 +1,15 @@
+"""Build the command line with which Edgewater starts one of its own commands."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+__all__ = [
+    "edgewater_command",
+]
+
+
+def edgewater_command(*arguments: str | Path) -> tuple[str, ...]:
+    """The command line of `edgewater ...` in this very interpreter, whatever modules lie in the current directory."""
+    return (sys.executable, "-P", "-m", "edgewater.cli.main", *map(str, arguments))

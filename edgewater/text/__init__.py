@@ -1,0 +1,1 @@
+"""Format, escape and decode the text that users read and write."""

@@ -1,0 +1,25 @@
+"""The text of a small file that somebody has typed, as their editor has saved it."""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+from pathlib import Path
+
+from edgewater.errors import SettingsError
+
+__all__ = ["decoded"]
+
+
+def decoded(path: Path, raw: bytes) -> str:
+    """UTF-8, or what editors of Windows write: UTF-16 and the code page of Western Europe. SettingsError."""
+    try:
+        if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            return raw.decode("utf-16")
+        return raw.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        with contextlib.suppress(UnicodeDecodeError):
+            if b"\0" not in raw:
+                return raw.decode("cp1252")
+        line = raw.count(b"\n", 0, error.start) + 1
+        raise SettingsError(f"{path}:{line}: this is not UTF-8; save the file with that encoding") from None

@@ -1,0 +1,250 @@
+"""Receivers: mail, chat services, HTTP, MQTT, Kafka, files, and functions of a Python file.
+
+**Delivery**: each message carries an id by which a receiver drops a second one. No redirect is followed. **Bounds**:
+TIMEOUT_S a try, but for a function, which has its own.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import functools
+import hashlib
+import hmac
+import json
+import logging
+import re
+import smtplib
+import ssl
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Iterator, Mapping, Sequence
+from email.message import EmailMessage
+from email.utils import format_datetime
+from pathlib import Path
+from typing import Any
+
+from edgewater.errors import EdgewaterError, RejectError, StopError
+from edgewater.protocol.mqtt_url import parse_mqtt_url
+from edgewater.system.listen_addresses import is_loopback
+
+from .config import Rules
+from .config_types import Receiver, filled, secret
+from .outbox import Message
+
+__all__ = ["SENT", "LaterError", "deliver", "reason_of", "topic_of"]
+
+TIMEOUT_S = 10.0
+SENT = "sent"
+_REFUSED = (400, 413, 422)
+_MARK_UP = re.compile(r"[@<]|\](?=\()")
+"""With which chat services begin mentions and links also in plain text; a space without width parts them."""
+_IN_TOPICS = re.compile(r"[/+#\x00-\x1f]")
+
+
+class LaterError(StopError):
+    """A server has failed, and may have said when to come again."""
+
+    def __init__(self, status: int, retry_after: str) -> None:
+        super().__init__(f"answers {status}")
+        self.after_s = float(retry_after) if retry_after.isdecimal() else 0.0
+
+
+def reason_of(error: BaseException) -> str:
+    """Why a try failed, without the words of libraries: they may have the address, which is a secret."""
+    if isinstance(error, urllib.error.URLError) and isinstance(error.reason, OSError):
+        return reason_of(error.reason)
+    if isinstance(error, (EdgewaterError, smtplib.SMTPException)):
+        return str(error)
+    if isinstance(error, TimeoutError):
+        return "it does not answer in time"
+    return getattr(error, "strerror", None) or f"it cannot be spoken to ({type(error).__name__})"
+
+
+class _NoRedirects(urllib.request.HTTPRedirectHandler):
+    def redirect_request(self, *_: Any) -> None:
+        """Who configured an address meant that one."""
+
+
+_opener = urllib.request.build_opener(_NoRedirects)
+
+
+def deliver(rules: Rules, receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
+    """Send `messages` in order, to people as one; the answer to each as soon as it is there. Any error: those that are
+    left have to be sent again."""
+    if not messages:
+        return
+    if receiver.is_person or receiver.kind == "python":
+        if receiver.kind == "python":
+            _call(rules, receiver, [_document(receiver, one) for one in messages])
+        else:
+            text = "\n".join(one.fields["text"] for one in messages)
+            _mail(rules.mail, receiver, messages, text) if receiver.kind == "mail" else _chat(receiver, text)
+        yield from [SENT] * len(messages)
+    else:
+        yield from _ONE_BY_ONE[receiver.kind](receiver, messages)
+
+
+def _document(receiver: Receiver, message: Message) -> Any:
+    fields = {"id": message.id, "time": message.made_at.isoformat(), **message.fields}
+    if receiver.json is not None:
+        return _own_form(receiver.json, fields)
+    return fields if message.document is None else message.document
+
+
+def _own_form(value: Any, fields: Mapping[str, str]) -> Any:
+    if isinstance(value, Mapping):
+        return {key: _own_form(one, fields) for key, one in value.items()}
+    if isinstance(value, list):
+        return [_own_form(one, fields) for one in value]
+    return filled(value, fields, str) if isinstance(value, str) else value
+
+
+def _content(receiver: Receiver, message: Message) -> bytes:
+    """JSON, or the receiver's own words for the beginning and the end."""
+    if receiver.text or receiver.over:
+        return (receiver.text if message.fields["event"] in ("raised", "try") else receiver.over).encode()
+    return json.dumps(_document(receiver, message), default=str, ensure_ascii=False).encode()
+
+
+def topic_of(pattern: str, fields: Mapping[str, str]) -> str:
+    """`pattern` with the fields that it names, in which nothing parts a topic."""
+    return filled(pattern, fields, lambda text: _IN_TOPICS.sub("-", text))
+
+
+# Programs: one message at a time
+
+
+def _append(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
+    for message in messages:
+        for place in receiver.places:
+            with Path(place).open("ab") as file:
+                file.write(_content(receiver, message) + b"\n")
+        yield SENT
+
+
+def _post(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
+    """As Standard Webhooks 1.0 has it."""
+    for message in messages:
+        try:
+            for place in receiver.places:
+                _post_one(secret(place), message.id, _content(receiver, message), secret(receiver.secret))
+            yield SENT
+        except RejectError as error:
+            yield str(error)
+
+
+def _post_one(url: str, identifier: str, content: bytes, key: str) -> None:
+    at = str(int(time.time()))
+    headers = {"Content-Type": "application/json", "webhook-id": identifier, "webhook-timestamp": at}
+    if key:
+        raw = base64.b64decode(key.removeprefix("whsec_") + "==") if key.startswith("whsec_") else key.encode()
+        signed = hmac.digest(raw, f"{identifier}.{at}.".encode() + content, hashlib.sha256)
+        headers["webhook-signature"] = f"v1,{base64.b64encode(signed).decode()}"
+    if not url.startswith(("http://", "https://")):
+        raise StopError("its address is no http:// or https:// URL")
+    request = urllib.request.Request(url, content, headers)  # noqa: S310 - looked at above
+    try:
+        with _opener.open(request, timeout=TIMEOUT_S):
+            return
+    except urllib.error.HTTPError as error:
+        error.close()
+        if error.code in _REFUSED:
+            raise RejectError(f"refused with {error.code}") from None
+        raise LaterError(error.code, error.headers.get("Retry-After", "")) from None
+
+
+def _publish(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
+    from stream_jobs.mqtt_client.one_shot import MqttClient
+
+    address = parse_mqtt_url(secret(receiver.server))
+    client = MqttClient("edgewater-alarms", ssl.create_default_context() if address.tls else None, TIMEOUT_S)
+    if address.user is not None:
+        client.username_pw_set(address.user, address.password)
+    client.connect(address.host, address.port)
+    client.loop_start()
+    try:
+        for message in messages:
+            for place in receiver.places:
+                topic = message.topic or topic_of(place, message.fields)
+                # A state is kept for who comes later, an event is not.
+                sent = client.publish(
+                    topic, _content(receiver, message), qos=1, retain=bool(receiver.over or message.topic)
+                )
+                with contextlib.suppress(RuntimeError, ValueError):  # not connected any more: told below
+                    sent.wait_for_publish(TIMEOUT_S)
+                if not sent.is_published():
+                    raise StopError("the broker does not take it")
+            yield SENT
+    finally:
+        client.disconnect()
+        client.loop_stop()
+
+
+def _produce(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
+    from stream_jobs.kafka_client.kafka_python import KafkaProducer, connected, mapped
+
+    server, wait_ms = secret(receiver.server), int(TIMEOUT_S * 1000)
+    producer = connected(
+        KafkaProducer, bootstrap_servers=server, acks="all", max_block_ms=wait_ms, request_timeout_ms=wait_ms,
+        delivery_timeout_ms=wait_ms + 1,
+    )  # fmt: skip
+    try:
+        for message in messages:
+            key, headers = message.fields["device"].encode(), [("id", message.id.encode())]
+            for place in receiver.places:
+                topic = topic_of(place, message.fields)
+                with mapped(f"writing to topic {topic}, which has to exist"):
+                    producer.send(topic, _content(receiver, message), key, headers).get(TIMEOUT_S)
+            yield SENT
+    finally:
+        producer.close(timeout=1)
+
+
+_ONE_BY_ONE = {"file": _append, "http": _post, "mqtt": _publish, "kafka": _produce}
+
+
+# Together
+
+
+def _call(rules: Rules, receiver: Receiver, documents: list[dict[str, Any]]) -> None:
+    try:
+        rules.functions[receiver.name](documents)
+    except Exception as error:
+        raise StopError(f"{receiver.places[0]}: {type(error).__name__}: {error}") from error
+
+
+def _mail(settings: Mapping[str, str], receiver: Receiver, messages: Sequence[Message], text: str) -> None:
+    mail = EmailMessage()
+    mail["From"], mail["To"] = settings["from"], ", ".join(receiver.places)
+    first = " ".join(messages[0].fields["text"].split())
+    mail["Date"] = format_datetime(messages[-1].made_at)
+    mail["Subject"] = first if len(messages) == 1 else f"{len(messages)} alarms: {first}"
+    mail["Message-ID"] = f"<{messages[0].id}-{len(messages)}@edgewater>"
+    mail.set_content(text)
+    host, _, port = settings["server"].partition(":")
+    # A password goes to no server but the one that was named. Without one, any encryption is better than none.
+    context = ssl.create_default_context() if "user" in settings and not is_loopback(host) else None
+    connect: Any = functools.partial(smtplib.SMTP_SSL, context=context) if port == "465" else smtplib.SMTP
+    with connect(host, int(port or 587), timeout=TIMEOUT_S) as server:
+        server.ehlo()
+        if port != "465" and (context is not None or server.has_extn("starttls")):
+            server.starttls(context=context)
+        if "user" in settings:
+            server.login(settings["user"], secret(settings.get("password", "")))
+        server.send_message(mail)
+
+
+def _chat(receiver: Receiver, text: str) -> None:
+    try:
+        import apprise  # not everybody needs it
+    except ModuleNotFoundError:
+        raise StopError("chat services need apprise; install it: pip install 'edgewater[chat]'") from None
+    logging.getLogger("apprise").disabled = True  # it would log addresses
+    service = apprise.Apprise(asset=apprise.AppriseAsset(http_redirects=False))
+    for place in receiver.places:
+        if not service.add(secret(place)):
+            raise StopError("its address is none that apprise knows")
+    if not service.notify(body=_MARK_UP.sub("\\g<0>\u200b", text), body_format=apprise.NotifyFormat.TEXT):
+        raise StopError("the service did not take it")

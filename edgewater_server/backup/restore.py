@@ -1,0 +1,212 @@
+"""Restore a backup into an empty directory, and optionally its tables into a bucket.
+
+The directory itself is never replaced, because it may be a mount point, a symbolic link or the working directory. The
+files are written to a folder inside it (`RESTORING`) and then moved up. While that folder exists, `up` and `backup`
+refuse the directory, and another restore removes what the interrupted one has left.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from edgewater.errors import EdgewaterError, StopError
+from edgewater.system.durable_copies import PIECE_BYTES, compute_checksum, copy_file, set_mode
+from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater_server.status.data_directory import RESTORING, DirectoryLock
+from lake.commits import storage_of
+from lake.stores import paths as layout
+from lake.stores.storage import Storage
+
+from .folder import is_backup
+from .manifest import Manifest, verify_backup
+
+__all__ = ["restore"]
+
+_LOCK = "up.lock"
+_FINISHED = "run/restore.finished"
+_MOVES = "moves"
+"""A folder in `RESTORING` with an empty file for each name that is moved up into the directory."""
+
+
+def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None]) -> Manifest:
+    """Verify `backup`, then restore it into `directory`. If `lake` is not empty, the tables go to that URL.
+
+    Raises:
+        StopError: the backup is damaged, a target is not empty, or writing fails. The targets are left as they were.
+    """
+    _check_directory(backup, directory)
+    storage = storage_of(lake) if lake else None
+    if storage is not None:
+        _check_storage(storage, lake)
+    verified = verify_backup(backup)
+    for note in verified.notes:
+        warn(note)
+    manifest = verified.manifest
+    try:
+        with _restoring(backup, directory, manifest.folders["."]) as staging:
+            _copy_files(backup, manifest, staging, with_lake=storage is None)
+            if storage is not None:
+                _upload_lake(backup, manifest, storage)
+            _move_up(staging, directory)
+    except OSError as error:
+        raise StopError(f"{directory} was not restored: {error}; fix that and run the restore again") from error
+    return manifest
+
+
+def _check_directory(backup: Path, directory: Path) -> None:
+    """Raise StopError unless `directory` is missing, or empty but for backups and an interrupted restore."""
+    if backup.resolve().is_relative_to(directory.resolve() / "run"):
+        raise StopError(f"{backup} is in {directory / 'run'}, which a restore replaces; move it away first")
+    if directory.resolve().is_relative_to(backup.resolve()):
+        raise StopError(f"{directory} is inside the backup; name another directory with --dir")
+    if not directory.is_dir():
+        if os.path.lexists(directory):
+            problem = "is not a directory" if directory.exists() else "is a link to a directory that does not exist"
+            raise StopError(f"{directory} {problem}; name another directory with --dir")
+        return
+    ignored = {RESTORING, _LOCK, "lost+found", *_leftover_names(directory)}
+    for path in sorted(directory.iterdir()):
+        if path.name not in ignored and (path.name == "run" or not _holds_only_backups(path)):
+            raise StopError(
+                f"{directory} is not empty (it has {path.name}); move its content away first, or name another "
+                "directory with --dir"
+            )
+
+
+def _holds_only_backups(path: Path) -> bool:
+    if is_backup(path):
+        return True
+    children = list(path.iterdir()) if path.is_dir() and not path.is_symlink() else []
+    return bool(children) and all(map(_holds_only_backups, children))
+
+
+@contextlib.contextmanager
+def _restoring(backup: Path, directory: Path, mode: int) -> Iterator[Path]:
+    """Lock `directory` and provide the folder to write to. After an error, remove everything that was written."""
+    is_new = not directory.exists()
+    make_folder(directory)
+    if is_new:
+        set_mode(directory, mode)
+    partial = directory / RESTORING
+    with contextlib.closing(DirectoryLock(directory, for_restore=True)):
+        _check_directory(backup, directory)  # a stack may have run there while the backup was verified
+        try:
+            partial.mkdir(mode=0o700, exist_ok=True)
+            _undo_restore(directory)
+            sync_folder(directory)
+            yield partial / "files"
+        except BaseException:
+            # If this fails too, the directory stays marked as an unfinished restore.
+            with contextlib.suppress(OSError):
+                _undo_restore(directory)
+                partial.rmdir()
+            raise
+        else:
+            # One rename ends the restore: with only a part of the list of moves, the next one could not start over.
+            shutil.rmtree(partial.rename(directory / _FINISHED))
+            sync_folder(directory)
+        finally:
+            (directory / _LOCK).unlink()
+            if is_new and not any(directory.iterdir()):
+                directory.rmdir()
+
+
+def _leftover_names(directory: Path) -> list[str]:
+    """Return the names in `directory` that belong to an unfinished restore."""
+    if not (directory / RESTORING).is_dir():
+        return []
+    moves = directory / RESTORING / _MOVES
+    # An `up` that is started meanwhile, for instance by systemd, creates run/ before it is refused.
+    return ["run", *(os.listdir(moves) if moves.is_dir() else [])]
+
+
+def _undo_restore(directory: Path) -> None:
+    for path in [*(directory / name for name in _leftover_names(directory)), *(directory / RESTORING).iterdir()]:
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
+
+
+def _copy_files(backup: Path, manifest: Manifest, target: Path, *, with_lake: bool) -> None:
+    def is_restored(path: str) -> bool:
+        return path != "." and (with_lake or path.partition("/")[0] != "lake")
+
+    folders = sorted(filter(is_restored, manifest.folders))
+    (target / "run").mkdir(parents=True)  # other commands recognize a stack by it
+    for path in folders:
+        (target / path).mkdir(exist_ok=True)
+        set_mode(target / path, manifest.folders[path] | 0o700)
+    for path in filter(is_restored, manifest.files):
+        copy_file(backup / path, target / path, manifest.files[path].mode)
+        if compute_checksum(target / path) != manifest.files[path].checksum:
+            raise _changed_error(backup / path)
+    for path in folders:
+        sync_folder(target / path)
+
+
+def _changed_error(path: Path) -> StopError:
+    return StopError(f"{path} changed while it was restored; check the disks, and run the restore again")
+
+
+def _move_up(staging: Path, directory: Path) -> None:
+    shutil.rmtree(directory / "run", ignore_errors=True)  # see `_leftover_names`
+    # Commands that only read find the stack by these two, so they come last.
+    names = sorted(os.listdir(staging), key=lambda name: (name == "lake", name == "run"))
+    if taken := [name for name in names if os.path.lexists(directory / name)]:
+        raise StopError(f"{directory / taken[0]} is in the way; move it away first")
+    moves = directory / RESTORING / _MOVES
+    moves.mkdir()
+    for name in names:
+        (moves / name).touch()
+    sync_folder(moves)
+    sync_folder(moves.parent)
+    for name in names:
+        (staging / name).rename(directory / name)
+    sync_folder(directory)
+
+
+def _check_storage(storage: Storage, lake: str) -> None:
+    """Raise StopError if there is a lake, or a part of one that no interrupted restore has left."""
+    has_files = storage.list(layout.TABLES) or storage.list(layout.CHECKPOINTS)
+    if storage.size(layout.IDENTITY) is not None or (has_files and storage.size(RESTORING) is None):
+        raise StopError(f"there is already a lake at {lake}; name an empty location with --lake")
+
+
+def _upload_lake(backup: Path, manifest: Manifest, storage: Storage) -> None:
+    """Upload the lake's files, `lake.json` last. Until then, the object `RESTORING` lists them for the next attempt."""
+    paths = [path.removeprefix("lake/") for path in manifest.files if path.startswith("lake/")]
+    paths.remove(layout.IDENTITY)
+    storage.make_folders()
+    _check_storage(storage, storage.location(""))
+    _undo_upload(storage)
+    storage.create(RESTORING, json.dumps(paths).encode(), "lake.create")
+    try:
+        for path in paths:
+            digest = hashlib.sha256()
+            with (backup / "lake" / path).open("rb") as source, storage.open_output(path) as output:
+                while piece := source.read(PIECE_BYTES):
+                    digest.update(piece)
+                    output.write(piece)
+            if digest.hexdigest() != manifest.files[f"lake/{path}"].sha256:
+                raise _changed_error(backup / "lake" / path)
+        storage.sync_files(paths)
+    except Exception:
+        # If this fails too, the list stays for the next attempt.
+        with contextlib.suppress(EdgewaterError, OSError):
+            _undo_upload(storage)
+        raise
+    storage.create(layout.IDENTITY, (backup / "lake" / layout.IDENTITY).read_bytes(), "lake.create")
+    storage.delete(RESTORING)
+
+
+def _undo_upload(storage: Storage) -> None:
+    for path in json.loads(storage.read(RESTORING) or b"[]"):
+        storage.delete(path)
+    storage.delete(RESTORING)

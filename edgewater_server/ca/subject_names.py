@@ -1,0 +1,56 @@
+"""What certificates may be made out to: a device by its name, a service `service:<role>`.
+
+The colon, which no device's name has, keeps a device that is called "bridge" from being taken for the bridge.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+
+from edgewater.errors import LimitError, RejectError, quoted
+from edgewater.protocol.names import check_device
+from edgewater.tls.enrollment_messages import CA_SERVICE
+
+__all__ = ["NAME_CHARACTERS_MAX", "SERVICE", "check_host", "check_identity", "is_service"]
+
+NAME_CHARACTERS_MAX = 64
+HOSTS_MAX = 20
+SERVICE = "service:"
+_ROLE = re.compile(r"[a-z][a-z0-9_.-]*\Z")
+_HOST = re.compile(
+    r"(?=.{1,253}\Z)(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*\Z"
+)
+
+
+def is_service(name: str) -> bool:
+    """Whether it names a service, of which there may be several."""
+    return name.startswith(SERVICE)
+
+
+def check_identity(name: str) -> str:
+    """`name`, if a certificate may have it; RejectError otherwise."""
+    if len(name) > NAME_CHARACTERS_MAX:
+        raise LimitError(
+            "the name's length",
+            len(name),
+            NAME_CHARACTERS_MAX,
+            "a certificate holds no longer one; choose a shorter one",
+        )
+    if not is_service(name):
+        return check_device(name)
+    if name == CA_SERVICE:
+        raise RejectError(f"{CA_SERVICE} is reserved: devices recognize the CA service by it; choose another role")
+    if _ROLE.match(name.removeprefix(SERVICE)) is None:
+        raise RejectError(f"{quoted(name)} names no service; write service: and a role such as bridge, worker or mqtt")
+    return name
+
+
+def check_host(host: str) -> str:
+    """`host`, if it is a name or an address that a server can have; RejectError otherwise."""
+    try:
+        return str(ipaddress.ip_address(host))
+    except ValueError:
+        if _HOST.match(host) is None:
+            raise RejectError(f"{quoted(host)} is no host name and no address") from None
+        return host.lower()

@@ -1,0 +1,139 @@
+"""`edgewater backup` and `edgewater restore`: a copy of all that a stack has, made while it runs, and the way back."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from pathlib import Path
+
+from edgewater.cli.error_messages import printable
+from edgewater.errors import StopError
+from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
+
+__all__ = ["add_backup_command", "add_restore_command"]
+
+_BACKUP_EXAMPLES = """\
+examples:
+  edgewater backup /mnt/usb
+  edgewater backup /mnt/usb --dir site-7 --keep 7        (each night, by cron)
+  edgewater backup --verify /mnt/usb/edgewater-20260301T020000Z
+"""
+_RESTORE_EXAMPLES = """\
+examples:
+  edgewater restore /mnt/usb/edgewater-20260301T020000Z
+  edgewater restore /mnt/usb/edgewater-20260301T020000Z --dir site-7 --lake s3://bucket/lake
+"""
+
+
+def add_backup_command(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `edgewater backup` to its parser."""
+    parser.description = (
+        "Copies the stack's folder into a new one in FOLDER, consistently, while `edgewater up` runs: tables, rows on "
+        "their way, devices' buffers, certificates, ports. A manifest records the size and checksum of every file. "
+        "Table files that are intact in the previous backup are hard-linked and take no additional space."
+    )
+    parser.formatter_class = argparse.RawDescriptionHelpFormatter
+    parser.epilog = _BACKUP_EXAMPLES
+    action = parser.add_mutually_exclusive_group(required=True)
+    action.add_argument("folder", type=Path, nargs="?", metavar="FOLDER", help="where copies are; best on another disk")
+    action.add_argument("--verify", type=Path, metavar="COPY", help="check every file of this backup; make no new one")
+    parser.add_argument(
+        "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--keep", type=_count, metavar="N", help="afterwards delete all but the newest N backups of this stack"
+    )
+    parser.set_defaults(run=_back_up)
+
+
+def add_restore_command(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `edgewater restore` to its parser."""
+    parser.description = (
+        "Verifies a backup, then makes a stack's directory from it; `edgewater up` continues from there. The backup is "
+        "not changed. Backups of older releases can be restored, but not those of newer ones."
+    )
+    parser.formatter_class = argparse.RawDescriptionHelpFormatter
+    parser.epilog = _RESTORE_EXAMPLES
+    parser.add_argument("backup", type=Path, metavar="COPY", help="a folder that `edgewater backup` has made")
+    parser.add_argument(
+        "--dir",
+        type=Path,
+        default=DIRECTORY_DEFAULT,
+        help="the stack's directory, new or empty (default: %(default)s)",
+    )
+    parser.add_argument("--lake", default="", metavar="URL", help="put the tables into this bucket (s3://bucket/lake)")
+    parser.set_defaults(run=_restore)
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text!r} is no number from 1 on")
+    return int(text)
+
+
+def _warn(text: str) -> None:
+    print(printable(text), file=sys.stderr)
+
+
+def _back_up(arguments: argparse.Namespace) -> int:
+    from edgewater_server.backup.create import back_up, delete_older_backups
+    from edgewater_server.status.data_directory import check_not_restoring
+    from edgewater_server.status.reader import lake_of, look
+
+    if arguments.verify:
+        return _verify(arguments)
+    began_s = time.monotonic()
+    check_not_restoring(arguments.dir)
+    lake = lake_of(arguments.dir, look(arguments.dir, dict))
+    made = back_up(arguments.dir, lake, arguments.folder, _warn)
+    print(
+        f"{made.path}: the tables as of transaction {made.transaction}, {made.table_bytes / 1e6:,.1f} MB, of which "
+        f"{made.new_bytes / 1e6:,.1f} MB are new; {time.monotonic() - began_s:.1f} s"
+    )
+    if arguments.keep:
+        for path in delete_older_backups(made, arguments.keep, _warn):
+            print(f"deleted {path}")
+    return 0
+
+
+def _verify(arguments: argparse.Namespace) -> int:
+    from edgewater_server.backup.manifest import verify_backup
+
+    if arguments.keep:
+        raise StopError("--verify deletes nothing; leave out --keep")
+    _reject_folder_of_backups(arguments.verify)
+    verified = verify_backup(arguments.verify)
+    for note in verified.notes:
+        _warn(note)
+    files = verified.manifest.files
+    print(
+        f"{arguments.verify}: no damage found in {len(files):,} files, "
+        f"{sum(entry.size for entry in files.values()) / 1e6:,.1f} MB; "
+        f"the tables as of transaction {verified.manifest.transaction}"
+    )
+    return 0
+
+
+def _reject_folder_of_backups(path: Path) -> None:
+    from edgewater_server.backup.folder import backups_in, is_backup
+
+    if path.is_dir() and not is_backup(path) and (backups := backups_in(path)):
+        raise StopError(f"{path} is a folder of backups, so name one of them; the newest in it is {backups[-1]}")
+
+
+def _restore(arguments: argparse.Namespace) -> int:
+    from edgewater_server.backup.restore import restore
+    from lake.stores.object_store_url import is_url
+
+    _reject_folder_of_backups(arguments.backup)
+    manifest = restore(arguments.backup, arguments.dir, arguments.lake, _warn)
+    print(
+        f"{arguments.dir}: the tables as of transaction {manifest.transaction}; "
+        "start it with the command that you used before"
+    )
+    if arguments.lake:
+        print(f'the tables are at {arguments.lake}: name it in the settings, [worker] lake = "{arguments.lake}"')
+    elif is_url(manifest.lake):
+        print(f"the tables are now in {arguments.dir / 'lake'}: remove [worker] lake from the settings")
+    return 0

@@ -1,0 +1,252 @@
+"""The commands `edgewater mqtt ...` and `edgewater kafka ...`: what they take, and where they go.
+
+Heavy libraries are imported when a command runs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from edgewater.errors import SettingsError, StopError
+from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.settings.toml_file import TomlFile
+from edgewater_server.kafka.cluster import KafkaSettings
+from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings
+from edgewater_server.mqtt_broker.settings import MqttSettings
+
+if TYPE_CHECKING:
+    from edgewater_server.ca.sensor_passwords import Sensor
+
+__all__ = ["add_kafka_commands", "add_mqtt_commands"]
+
+_CONFIG_HELP = "settings file, section [{}]"
+
+
+def add_mqtt_commands(parser: argparse.ArgumentParser) -> None:
+    """Add `run` (the embedded broker), `config`, `acl` and `passwords` (for Mosquitto)."""
+    commands = parser.add_subparsers(required=True, metavar="COMMAND")
+    run = commands.add_parser(
+        "run",
+        help="run the embedded MQTT broker in the foreground",
+        description="Run the embedded MQTT broker in the foreground until SIGTERM or Ctrl-C. For many devices "
+        "use Mosquitto: `edgewater mqtt config` prints its configuration.",
+        epilog="examples:\n  edgewater mqtt run\n  edgewater mqtt run --host 0.0.0.0 --port 8883 --identity broker\n",
+    )
+    _add_places(run, "mqtt")
+    add_options(run, MqttSettings)
+    run.set_defaults(run=_run_mqtt)
+    config = commands.add_parser(
+        "config",
+        help="print a mosquitto.conf with the settings that Edgewater needs",
+        description="Print a mosquitto.conf with the settings that Edgewater needs, and why.",
+        epilog="examples:\n  edgewater mqtt config --port 1883 > mosquitto.conf\n  mosquitto -c mosquitto.conf\n"
+        "  edgewater mqtt acl > broker/acl\n"
+        "  edgewater mqtt config --host 0.0.0.0 --port 8883 --identity broker --local-port 1883 > mosquitto.conf\n",
+    )
+    config.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help=_CONFIG_HELP.format("mosquitto"))
+    add_options(config, MosquittoSettings)
+    config.set_defaults(run=_print_mosquitto_configuration)
+    acl = commands.add_parser(
+        "acl",
+        help="print the acl_file for Mosquitto: who may publish and read what",
+        description="Print the acl_file for Mosquitto: what devices, bridges and mappings need, and nothing else. With "
+        "--config, mappings may read the topics of the file's [[mappings]], and its `grants` are added.",
+        epilog="examples:\n  edgewater mqtt acl > acl\n  edgewater mqtt acl --config edgewater.toml\n"
+        "  edgewater mqtt acl --grants '%u read plant/%u/set; zigbee2mqtt readwrite zigbee2mqtt/#'\n".replace(
+            "%", "%%"
+        ),
+    )
+    acl.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help=_CONFIG_HELP.format("mosquitto"))
+    acl.add_argument("--grants", default=None, metavar="TEXT", help="further rules, separated by semicolons")
+    acl.set_defaults(run=_print_mosquitto_acl)
+    passwords = commands.add_parser(
+        "passwords",
+        help="print the password_file for Mosquitto: users of `edgewater enroll NAME --password`",
+        description="Print the password_file for Mosquitto, with a hash for each user of `edgewater enroll NAME "
+        "--password`. Their rights are in the acl_file: give `edgewater mqtt acl` the same --passwords.",
+        epilog="examples:\n  edgewater mqtt passwords --passwords edgewater-ca/passwords > broker/passwords\n",
+    )
+    passwords.add_argument(
+        "--config", type=Path, default=None, metavar="FILE.toml", help=_CONFIG_HELP.format("mosquitto")
+    )
+    passwords.set_defaults(run=_print_mosquitto_passwords)
+    for command in (acl, passwords):
+        command.add_argument(
+            "--passwords", default=None, metavar="FILE", help="what `edgewater enroll NAME --password` writes in the CA"
+        )
+
+
+def add_kafka_commands(parser: argparse.ArgumentParser) -> None:
+    """Add `up`, `down`, `status` (Apache Kafka on this machine, in the background), `run` (in the foreground) and
+    `fetch` (its jars, ahead of time)."""
+    commands = parser.add_subparsers(required=True, metavar="COMMAND")
+    _add_kafka_background(commands)
+    run = commands.add_parser(
+        "run",
+        help="run one or three nodes of Apache Kafka in the foreground (needs Java and Maven)",
+        description="Run one or three nodes of Apache Kafka on this machine in the foreground until SIGTERM or "
+        "Ctrl-C. Its jars are fetched once, from Maven Central.",
+        epilog="examples:\n  edgewater kafka run --dir kafka-data --port 9092\n"
+        "  edgewater kafka run --dir kafka-data --nodes 3\n",
+    )
+    run.add_argument("--dir", type=Path, required=True, metavar="DIR", help="directory of the cluster's data")
+    _add_places(run, "kafka")
+    add_options(run, KafkaSettings)
+    run.set_defaults(run=_run_kafka)
+    fetch = commands.add_parser(
+        "fetch",
+        help="fetch Kafka's jars into the cache, and print where they are",
+        description="Fetch Kafka's jars from Maven Central into $EDGEWATER_CACHE_DIR or ~/.cache/edgewater, and print "
+        "where they are.",
+        epilog="examples:\n  edgewater kafka fetch\n",
+    )
+    fetch.set_defaults(run=_fetch_kafka)
+
+
+def _add_kafka_background(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    up = commands.add_parser(
+        "up",
+        help="start one or three nodes of Apache Kafka in the background (needs Java and Maven)",
+        description="Start one or three nodes of Apache Kafka on this machine in the background, and return when they "
+        "serve clients. Started again on the same directory it is the same cluster, at the same ports. A node that "
+        "ends by itself is started again. Exit status: 0 when it runs, also when it ran already.",
+        epilog="examples:\n  edgewater kafka up --dir kafka-data --nodes 3\n"
+        "  edgewater kafka up --dir kafka-data --nodes 3 --host log.lan --identity identities/log\n",
+    )
+    down = commands.add_parser(
+        "down",
+        help="end the cluster in the background",
+        description="End the nodes in order, and return when they have ended; what does not end is killed. Nothing of "
+        "the data is removed. Exit status: 0, also when none ran.",
+        epilog="examples:\n  edgewater kafka down --dir kafka-data\n",
+    )
+    status = commands.add_parser(
+        "status",
+        help="how the cluster in the background is",
+        description="Show the cluster's nodes and processes, and its quorum and topics as `edgewater cluster status` "
+        "does. Exit status: 0 when all is well; 1 when it does not run or something is wrong.",
+        epilog="examples:\n  edgewater kafka status --dir kafka-data\n",
+    )
+    for command, action in ((up, _kafka_up), (down, _kafka_down), (status, _kafka_status)):
+        command.add_argument("--dir", type=Path, required=True, metavar="DIR", help="directory of the cluster's data")
+        command.set_defaults(run=action)
+    up.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help=_CONFIG_HELP.format("kafka"))
+    add_options(up, KafkaSettings)
+    status.add_argument("--json", action="store_true", help="print all of it as one JSON document")
+
+
+def _add_places(parser: argparse.ArgumentParser, section: str) -> None:
+    parser.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help=_CONFIG_HELP.format(section))
+    parser.add_argument("--run-dir", type=Path, default=None, metavar="DIR", help="directory for the status file")
+
+
+def _run_mqtt(arguments: argparse.Namespace) -> int:
+    from edgewater_server.mqtt_broker.service import run
+
+    settings = load(MqttSettings, "mqtt", file=arguments.config, flags=flags_from(arguments, MqttSettings))
+    return run(arguments.run_dir, settings, _mapped(arguments.config) if settings.identity else ())
+
+
+def _mapped(file: Path | None) -> list[str]:
+    """The topic filters that the file's mappings subscribe to."""
+    if file is None or "mappings" not in TomlFile.read(file).tables:
+        return []
+    from stream_jobs.mappings.config import load_mappings
+
+    return [mapping.topic for mapping in load_mappings(file) if not mapping.kafka]
+
+
+def _print_mosquitto_configuration(arguments: argparse.Namespace) -> int:
+    from edgewater_server.mqtt_broker.mosquitto_config import mosquitto_configuration
+
+    flags = flags_from(arguments, MosquittoSettings)
+    settings = load(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
+    sys.stdout.write(mosquitto_configuration(settings))
+    return 0
+
+
+def _print_mosquitto_acl(arguments: argparse.Namespace) -> int:
+    from edgewater_server.mqtt_broker.acl import Access, granted, rules
+    from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
+
+    flags = {"grants": arguments.grants, "passwords": arguments.passwords}
+    settings = load(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
+    found = rules(mapped=_mapped(arguments.config), grants=granted(settings.grants))
+    sensors = _sensors(settings.passwords) if settings.passwords else {}
+    sys.stdout.write(Access([*found, *(rule for name in sensors for rule in sensor_rules(name))]).text())
+    return 0
+
+
+def _sensors(file: str) -> dict[str, Sensor]:
+    """Users with a password; StopError where there is no such file."""
+    from edgewater_server.ca.sensor_passwords import read_sensors
+
+    if not Path(file).is_file():
+        raise StopError(f"{file} does not exist; `edgewater enroll NAME --password` makes it, in the CA's folder")
+    return read_sensors(Path(file))
+
+
+def _print_mosquitto_passwords(arguments: argparse.Namespace) -> int:
+    from edgewater_server.ca.sensor_passwords import mosquitto_passwords
+
+    flags = {"passwords": arguments.passwords}
+    settings = load(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
+    if not settings.passwords:
+        raise SettingsError("--passwords is missing, the file of `edgewater enroll NAME --password` in the CA's folder")
+    sys.stdout.write(mosquitto_passwords(_sensors(settings.passwords)))
+    return 0
+
+
+def _run_kafka(arguments: argparse.Namespace) -> int:
+    from edgewater_server.kafka.cluster import run
+
+    settings = load(KafkaSettings, "kafka", file=arguments.config, flags=flags_from(arguments, KafkaSettings))
+    return run(arguments.dir, arguments.run_dir, settings)
+
+
+def _kafka_up(arguments: argparse.Namespace) -> int:
+    from edgewater.system.own_command import edgewater_command
+    from edgewater_server.kafka.daemon import up
+
+    flags = flags_from(arguments, KafkaSettings)
+    if flags["identity"]:
+        flags["identity"] = str(Path(str(flags["identity"])).expanduser().resolve())
+    settings = load(KafkaSettings, "kafka", file=arguments.config, flags=flags)
+    directory = arguments.dir.resolve()
+    options = [] if arguments.config is None else ["--config", str(arguments.config.resolve())]
+    for name, value in flags.items():
+        if value is None:
+            continue
+        options += [f"--{name.replace('_', '-')}", str(value).lower() if isinstance(value, bool) else str(value)]
+    command = edgewater_command("kafka", "run", "--dir", directory, "--run-dir", directory / "run", *options)
+    asked = {name: value for name, value in flags.items() if value is not None}
+    found, started = up(directory, settings, command, asked)
+    print(
+        f"Kafka serves clients at {found['bootstrap_servers']} ({'' if started else 'already, '}process {found['pid']})"
+    )
+    print(f"logs: {directory / 'kafka.log'} and {directory}/node-*/log")
+    print(f"end it: edgewater kafka down --dir {arguments.dir}")
+    return 0
+
+
+def _kafka_down(arguments: argparse.Namespace) -> int:
+    from edgewater_server.kafka.daemon import down
+
+    print("Kafka has ended" if down(arguments.dir.resolve()) else f"no Kafka runs in {arguments.dir}")
+    return 0
+
+
+def _kafka_status(arguments: argparse.Namespace) -> int:
+    from edgewater_server.kafka.daemon import show
+
+    return show(arguments.dir.resolve(), as_json=arguments.json)
+
+
+def _fetch_kafka(_: argparse.Namespace) -> int:
+    from edgewater_server.kafka.jars import fetch_jars
+
+    sys.stdout.write(f"{fetch_jars()}\n")
+    return 0

@@ -1,0 +1,121 @@
+"""`edgewater cluster status`: how the log's cluster is, and who serves which shards and partitions.
+
+Exit status 0 when all is well, 1 when something is wrong or nobody answers within _TIMEOUT_S.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import shutil
+import sys
+import time
+from typing import TYPE_CHECKING, Any
+
+from edgewater.errors import RetryError, StopError
+from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
+from stream_jobs.log_address import add_log_options, servers_of
+
+if TYPE_CHECKING:
+    from edgewater.protocol.shard_tables import Table
+    from stream_jobs.kafka_client.cluster_health import PartitionState
+
+__all__ = ["add_cluster_commands", "look", "output"]
+
+_TOPICS = (LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES, LOG_SHARDS)
+_TIMEOUT_S = 10.0
+_AGAIN_S = 0.2
+_EXAMPLES = """\
+examples:
+  edgewater cluster status --bootstrap-servers 10.0.0.1:9092,10.0.0.2:9092
+  edgewater cluster status --dir kafka-data --verbose
+  edgewater cluster status --bootstrap-servers log.lan:9092 --identity identities/operator
+  edgewater cluster status --json
+"""
+
+
+def add_cluster_commands(parser: argparse.ArgumentParser) -> None:
+    """`edgewater cluster ...`."""
+    commands = parser.add_subparsers(dest="cluster_command", metavar="COMMAND", required=True)
+    status = commands.add_parser(
+        "status",
+        help="quorum, replicas, and who serves which shards and partitions",
+        description="Shows the log's cluster: the quorum's leader, epoch and voters, each topic's leaders and in-sync "
+        "replicas, which bridge serves how many shards, and which worker has which partitions. Exit status: 0 when "
+        "all is well, 1 when something is wrong.",
+        epilog=_EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add_log_options(status, "directory of `edgewater kafka up` or `edgewater up`")
+    status.add_argument("--verbose", action="store_true", help="each partition, and which shards each bridge serves")
+    status.add_argument("--json", action="store_true", help="print all of it as one JSON document")
+    status.set_defaults(run=_run)
+
+
+def look(bootstrap_servers: str, identity: str = "") -> dict[str, Any]:
+    """The document of `cluster_status.document`. StopError when nobody answers."""
+    deadline_s = time.monotonic() + _TIMEOUT_S
+    while True:
+        try:
+            return _look(bootstrap_servers, identity)
+        except RetryError as error:
+            # kafka-python asks any node that it knows, also one that has just gone.
+            if time.monotonic() > deadline_s:
+                what = str(error).partition("; the log at bootstrap_servers")[0]
+                raise StopError(
+                    f"the log at {bootstrap_servers} does not answer: {what}; start enough of its nodes, or give "
+                    "--bootstrap-servers or --dir of another"
+                ) from None
+            time.sleep(_AGAIN_S)
+
+
+def _look(bootstrap_servers: str, identity: str) -> dict[str, Any]:
+    from edgewater_server.status.cluster import WORKERS, document
+    from stream_jobs.bridge.shard_assignment import GROUP
+    from stream_jobs.kafka_client.cluster_health import ClusterClient
+
+    with contextlib.closing(ClusterClient(bootstrap_servers, timeout_s=_TIMEOUT_S, identity=identity)) as client:
+        partitions = client.partitions(_TOPICS)
+        names = [name for name in client.group_names() if name.startswith(WORKERS) and name != GROUP]
+        return document(
+            nodes=client.nodes(),
+            quorum=client.quorum(),
+            partitions=partitions,
+            groups=client.groups([GROUP, *names]),
+            table=_table(bootstrap_servers, identity) if any(_readable(state) for state in partitions) else None,
+            now_s=time.time(),
+        )
+
+
+def _readable(state: PartitionState) -> bool:
+    return state.topic == LOG_TABLES and state.leader >= 0
+
+
+def _table(bootstrap_servers: str, identity: str) -> Table | None:
+    """The current shard table."""
+    from stream_jobs.kafka_client import LogClient
+
+    log = LogClient(bootstrap_servers, client_id="edgewater-status", timeout_s=_TIMEOUT_S, identity=identity)
+    with contextlib.closing(log):
+        tables = log.tables()
+    return None if tables is None else tables[1]
+
+
+def output(found: dict[str, Any], *, verbose: bool = False) -> None:
+    """Print a document of `look` for people."""
+    from edgewater_server.status.cluster_text import lines
+
+    colour = sys.stdout.isatty() and "NO_COLOR" not in os.environ and os.environ.get("TERM") != "dumb"
+    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
+    print("\n".join(lines(found, verbose=verbose, colour=colour, width=width, now_s=time.time())))
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    found = look(servers_of(arguments.bootstrap_servers, arguments.dir), arguments.identity)
+    if arguments.json:
+        print(json.dumps(found, indent=2))
+    else:
+        output(found, verbose=arguments.verbose)
+    return 1 if found["problems"] else 0

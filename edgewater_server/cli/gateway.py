@@ -1,0 +1,174 @@
+"""`edgewater gateway`, and the commands that ask one: `trace`, `devices support`, and `logs` of a device."""
+
+from __future__ import annotations
+
+import argparse
+import importlib.util
+import json
+import re
+import sys
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from edgewater.errors import SettingsError, StopError, quoted, redacted
+from edgewater.protocol.names import check_device
+from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.text.escaping import escaped
+from edgewater_server.gateway.settings import GatewaySettings
+from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
+
+__all__ = ["add_gateway_command", "add_gateway_options", "add_support_command", "add_trace_command", "asked", "moment"]
+
+_ROWS_SHOWN = 20
+_TIMEOUT_S = 30
+
+
+def _describe(parser: argparse.ArgumentParser, description: str, *examples: str) -> None:
+    parser.description = description
+    parser.formatter_class = argparse.RawDescriptionHelpFormatter
+    parser.epilog = "examples:\n" + "".join(f"  edgewater {example}\n" for example in examples)
+
+
+def add_gateway_command(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `edgewater gateway` to its parser."""
+    _describe(
+        parser,
+        "Takes HTTP requests to /f/NAME/, /d/DEVICE/f/NAME/ and /site/SITE/f/NAME/ to a device that serves the "
+        "function NAME, until Ctrl-C. `edgewater up` does so by itself. Needs: pip install 'edgewater[console]'.",
+        "gateway", "gateway --host 0.0.0.0 --identity gateway --config edgewater.toml",
+    )  # fmt: skip
+    parser.add_argument("--config", type=Path, metavar="FILE.toml", help="settings file: [gateway] and [[calls]]")
+    add_options(parser, GatewaySettings)
+    parser.set_defaults(run=_serve)
+
+
+def _serve(arguments: argparse.Namespace) -> int:
+    settings = load(GatewaySettings, "gateway", file=arguments.config, flags=flags_from(arguments, GatewaySettings))
+    if importlib.util.find_spec("uvicorn") is None:
+        raise StopError("the gateway needs uvicorn, not installed: pip install 'edgewater[console]'")
+    from edgewater_server.gateway.service import run
+
+    return run(settings, arguments.config, lambda url: print(f"calls {url}/f/NAME/   (Ctrl-C ends)", flush=True))
+
+
+def add_gateway_options(parser: argparse.ArgumentParser) -> None:
+    """Those that `asked` reads."""
+    parser.add_argument(
+        "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
+    )
+    parser.add_argument("--gateway", default="", metavar="URL", help="the gateway to ask (default: the stack's)")
+    parser.add_argument("--identity", type=Path, metavar="DIR", help="your certificate, where the gateway wants one")
+
+
+def asked(arguments: argparse.Namespace, path: str) -> Any:
+    """The JSON at `path` of the gateway; StopError says why there is none."""
+    import http.client
+
+    from edgewater.tls.identity import client_context
+    from edgewater_server.status.reader import read_parts
+
+    files, alive = read_parts(arguments.dir)
+    url = arguments.gateway or (alive.get("gateway") and files["gateway"]["url"])
+    if not url:
+        raise StopError(f"no gateway runs in {arguments.dir}; start `edgewater up`, or name one with --gateway")
+    scheme, _, place = url.rstrip("/").rpartition("://")
+    if scheme == "https" and not arguments.identity:
+        raise StopError(f"the gateway {redacted(url)} wants a certificate; name its folder with --identity")
+    try:
+        connection = (
+            http.client.HTTPSConnection(place, timeout=_TIMEOUT_S, context=client_context(arguments.identity))
+            if scheme == "https"
+            else http.client.HTTPConnection(place, timeout=_TIMEOUT_S)
+        )
+        connection.request("GET", path, headers={"Connection": "close"})
+        with connection.getresponse() as answer:
+            found = json.load(answer)
+        if answer.status != 200:
+            raise StopError(escaped(found["error"]))
+    except (OSError, ValueError, KeyError, http.client.HTTPException) as error:
+        raise StopError(f"the gateway {redacted(url)} cannot be asked: {error}") from None
+    return found
+
+
+def moment(at_s: float) -> str:
+    """By this machine's clock."""
+    return f"{datetime.fromtimestamp(at_s, UTC).astimezone():%Y-%m-%d %H:%M:%S}"
+
+
+def add_support_command(commands: Any) -> None:
+    """Add `support` to the commands of `edgewater devices`."""
+    parser = commands.add_parser("support", help="fetch a device's state and log as one file")
+    _describe(
+        parser, "Fetches versions, settings, state and the last lines of the log from a device, without secrets.",
+        "devices support boiler-7",
+    )  # fmt: skip
+    parser.add_argument("device", help="as it calls itself")
+    parser.add_argument("--out", type=Path, metavar="FILE.json", help="where to (default: DEVICE-support.json)")
+    add_gateway_options(parser)
+    parser.set_defaults(run=_support)
+
+
+def _support(arguments: argparse.Namespace) -> int:
+    found = asked(arguments, f"/d/{check_device(arguments.device)}/f/@support")
+    path = arguments.out or Path(f"{arguments.device}-support.json")
+    path.write_text(json.dumps(found, indent=2) + "\n", "utf-8")
+    print(f"wrote {path}; it has what functions said of their errors, so read it before you pass it on")
+    return 0
+
+
+def add_trace_command(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `edgewater trace` to its parser."""
+    _describe(
+        parser, "Shows the way of a call: the devices that were tried, and the rows that came of it.",
+        "trace 4bf92f3577b34da6a3ce929d0e0e4736",
+    )  # fmt: skip
+    parser.add_argument("id", metavar="ID", help="an answer's header Edgewater-Id, or a row's column trace")
+    add_gateway_options(parser)
+    parser.set_defaults(run=_trace)
+
+
+def _trace(arguments: argparse.Namespace) -> int:
+    found = re.fullmatch(r"(?:00-)?([0-9a-f]{32})(?:-.*)?", arguments.id.strip().lower())
+    if found is None:
+        raise SettingsError(f"{quoted(arguments.id)} is no trace id; that has 32 hexadecimal digits")
+    lines = []
+    for source in (_calls, _rows):
+        try:
+            lines += source(arguments, found[1])
+        except StopError as error:
+            print(f"({error})", file=sys.stderr)
+    if not lines:
+        raise StopError(f"neither a recent call nor a row has the trace {found[1]}")
+    print("\n".join(map(escaped, lines)))
+    return 0
+
+
+def _calls(arguments: argparse.Namespace, trace: str) -> list[str]:
+    lines = []
+    for call in asked(arguments, f"/calls/{trace}"):
+        lines.append(f"call    {moment(call['at'])}  " + "{request}: {outcome} {status}, {ms} ms".format_map(call))
+        lines += [f"device  {device}: {end}, {ms} ms" for device, end, ms in call["route"]]
+    return lines
+
+
+def _rows(arguments: argparse.Namespace, trace: str) -> list[str]:
+    from edgewater_server.status.reader import opened_lake
+    from stream_jobs.jobs.arrow_columns import PROVENANCE
+
+    snapshot = opened_lake(arguments.dir).snapshot()
+    lines = []
+    for table in snapshot.tables:
+        if "trace" not in snapshot.query(f'FROM "{table}" LIMIT 0').arrow().column_names:
+            continue
+        rows = snapshot.query(f'FROM "{table}" WHERE starts_with(trace::VARCHAR, ?)', [trace]).arrow()
+        for row in rows.slice(0, _ROWS_SHOWN).to_pylist():
+            if row.get("row") == 0 and row.get("received_at"):
+                lines.append(
+                    f"log     {moment(row['received_at'].timestamp())}  batch {row.get('seq')} of {row.get('device')}"
+                )
+            values = (f"{name}={value}" for name, value in row.items() if name not in PROVENANCE and value is not None)
+            lines.append(f"lake    {table}: {', '.join(values)}")
+        if rows.num_rows > _ROWS_SHOWN:
+            lines.append(f"lake    {table}: {rows.num_rows - _ROWS_SHOWN:,} more")
+    return lines

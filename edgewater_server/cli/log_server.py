@@ -1,0 +1,49 @@
+"""The command line of the embedded log; imports the log itself only when it runs."""
+
+from __future__ import annotations
+
+import argparse
+import logging
+from pathlib import Path
+
+from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.text.escaping import log_to_stderr
+from edgewater_server.log_server.settings import LogSettings
+
+__all__ = ["add_log_commands", "add_run_options"]
+
+
+def add_run_options(parser: argparse.ArgumentParser) -> None:
+    """Options of all settings, `--config`, and what to run."""
+    parser.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [log]")
+    add_options(parser, LogSettings)
+    parser.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    from edgewater_server.log_server import server
+
+    # Where `edgewater` has not done so, as for python -m edgewater_server.log_server.
+    log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s: %(message)s")
+    settings = load(LogSettings, "log", file=arguments.config, flags=flags_from(arguments, LogSettings))
+    try:
+        return server.run(settings)
+    except OSError as error:
+        # What was written to an open file says no path: it is one of the log's.
+        if error.filename is None:
+            error.filename = settings.dir
+        raise
+
+
+def add_log_commands(parser: argparse.ArgumentParser) -> None:
+    """`edgewater log ...`."""
+    commands = parser.add_subparsers(dest="log_command", metavar="COMMAND", required=True)
+    run = commands.add_parser(
+        "run",
+        help="run the embedded log: one node that speaks the Kafka protocol",
+        description="Run the embedded log in the foreground until SIGTERM or Ctrl-C: one node, to which every client "
+        "of Apache Kafka can speak.",
+        epilog="examples:\n  edgewater log run --dir log-data\n  edgewater log run --dir log-data --port 9093 "
+        "--bytes-max 20GiB\n",
+    )
+    add_run_options(run)

@@ -1,0 +1,79 @@
+"""`edgewater status`: how a running stack is, from another terminal.
+
+Exit status 0 when all is well; 1 when nothing runs there, or a part is down, stale or does not work.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.status.reader import LakeFigures, lake_of, look
+from edgewater_server.status.report import observe
+from lake.lazy_imports.fast_startup import quick_start
+
+__all__ = ["add_status_command"]
+
+SAMPLE_S = 1.1
+WATCH_INTERVAL_S = 2.0
+_EXAMPLES = """\
+examples:
+  edgewater status
+  edgewater status --dir site-7 --watch
+  edgewater status --json > status.json
+"""
+
+
+def add_status_command(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `edgewater status` to its parser."""
+    parser.description = (
+        "Shows how the stack of `edgewater up` is: its processes, rates, lag, the last transaction, alarms, and each "
+        "device's last message and backlog. Exit status: 0 when all is well; 1 when nothing runs, or a part is down."
+    )
+    parser.formatter_class = argparse.RawDescriptionHelpFormatter
+    parser.epilog = _EXAMPLES
+    parser.add_argument(
+        "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
+    )
+    parser.add_argument("--json", action="store_true", help="print all of it as one JSON document")
+    parser.add_argument("--watch", action="store_true", help="go on until Ctrl-C, every 2 s")
+    parser.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    before = look(arguments.dir, dict)
+    lake = LakeFigures(lake_of(arguments.dir, before))
+    if any(before.alive.values()):
+        time.sleep(SAMPLE_S)
+    while True:
+        with quick_start():
+            now = look(arguments.dir, lake)
+        document = observe(now, before)
+        _show(document, as_json=arguments.json, again=arguments.watch)
+        if not arguments.watch:
+            return 0 if document["ok"] else 1
+        before = now
+        time.sleep(WATCH_INTERVAL_S)
+
+
+def _show(document: dict[str, Any], *, as_json: bool, again: bool) -> None:
+    terminal = sys.stdout.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+    if as_json:
+        text = json.dumps(document, indent=None if again else 2, allow_nan=False)
+    else:
+        from edgewater_server.status.report_text import View
+
+        colour = terminal and "NO_COLOR" not in os.environ
+        text = View(document, colour, shutil.get_terminal_size().columns if terminal else None).render()
+        if again and terminal:
+            text = "\x1b[H\x1b[2J" + text
+        elif again:
+            text += "\n"
+    print(text, flush=True)

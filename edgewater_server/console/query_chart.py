@@ -1,0 +1,80 @@
+"""An answer as lines over time, where it has a time and numbers: a plot for each number, a line for each text.
+
+**Bounds**: the first ROWS_MAX rows, PLOTS_MAX plots with LINES_MAX lines each.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import pyarrow as pa
+
+from edgewater.limits import TIME_US_MAX, TIME_US_MIN
+from lake.query.output_formats import is_number
+
+__all__ = ["AnswerChart"]
+
+ROWS_MAX = 2000
+PLOTS_MAX = 6
+LINES_MAX = 12
+_KEY_CHARACTERS_MAX = 200
+_ORDER = {"epoch", "seq", "row"}
+"""Numbers that say where a row came from, not what was measured."""
+
+
+class AnswerChart:
+    """Made from the batches of an answer as they come."""
+
+    def __init__(self, schema: pa.Schema) -> None:
+        times = [
+            at for at, each in enumerate(schema) if pa.types.is_timestamp(each.type) or pa.types.is_date(each.type)
+        ]
+        numbers = [at for at, each in enumerate(schema) if is_number(each.type) and each.name not in _ORDER]
+        self._texts = [at for at, each in enumerate(schema) if _is_text(each.type)]
+        self._time = times[0] if times else None
+        self._numbers = {at: schema.field(at).name for at in numbers[:PLOTS_MAX]}
+        self._lines: dict[int, dict[str, list[tuple[float, float]]]] = {at: {} for at in self._numbers}
+        self._left_out: set[str] = set()
+        self._rows = 0
+
+    def add(self, batch: pa.RecordBatch) -> None:
+        """Take in some more rows."""
+        if self._time is None or not self._numbers or self._rows >= ROWS_MAX:
+            return
+        batch = batch.slice(0, ROWS_MAX - self._rows)
+        self._rows += batch.num_rows
+        column = batch.column(self._time)
+        zone = column.type.tz if pa.types.is_timestamp(column.type) else None
+        times_us = column.cast(pa.timestamp("us", zone), safe=False).cast(pa.int64()).to_pylist()
+        texts = [batch.column(at).to_pylist() for at in self._texts]
+        numbers = {at: batch.column(at).to_pylist() for at in self._numbers}
+        for row, us in enumerate(times_us):
+            if us is None or not TIME_US_MIN <= us <= TIME_US_MAX:
+                continue
+            key = " ".join(text[row] or "" for text in texts)[:_KEY_CHARACTERS_MAX]
+            for at, values in numbers.items():
+                lines, value = self._lines[at], values[row]
+                if value is None or not math.isfinite(value):
+                    continue
+                if key not in lines and len(lines) == LINES_MAX:
+                    self._left_out.add(key)
+                    continue
+                lines.setdefault(key, []).append((us / 1e6, float(value)))
+
+    def found(self) -> dict[str, Any]:
+        """`plots`, none where there is nothing to draw, and how many rows and lines they are of."""
+        plots = [
+            {
+                "name": name,
+                "lines": [{"name": key, "points": sorted(points)} for key, points in self._lines[at].items()],
+            }
+            for at, name in self._numbers.items()
+            if any(len(points) > 1 for points in self._lines[at].values())
+        ]
+        return {"plots": plots, "rows": self._rows, "left_out": len(self._left_out)}
+
+
+def _is_text(kind: pa.DataType) -> bool:
+    kind = kind.value_type if pa.types.is_dictionary(kind) else kind
+    return bool(pa.types.is_string(kind) or pa.types.is_large_string(kind))

@@ -1,0 +1,1 @@
+"""`edgewater demo`: run a stack and verify that every row arrives exactly once."""

@@ -1,0 +1,207 @@
+"""Looks at a deployment: the parts that say how they are, what they were started with, and which ports they open.
+
+It connects to servers as an anonymous client (`anonymous_client.py`), and changes nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import sysconfig
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from edgewater.errors import DecodeError, SettingsError, StopError
+from edgewater.protocol.mqtt_url import parse_mqtt_url
+from edgewater.settings.unmatched_names import RETENTION_SETTING
+from edgewater.system.listen_addresses import host_port, is_loopback
+from edgewater.tls import identity as identities
+from edgewater.tls.certificate import read_holder
+from edgewater_server.status.raw_values import Observed
+from edgewater_server.status.warnings import collect_warnings
+
+from . import local_machine
+from .effective_settings import command_of, holds_password, plain_elsewhere, settings_of
+from .evidence import Evidence, Folder, Identity, Process, ServerPort
+from .mqtt_probe import visit
+from .package_support import outside, python_ends
+from .tls_probe import probe
+
+__all__ = ["gather"]
+
+PORTS_MAX = 64
+_DAY_S = 86_400.0
+_DEVICES = "-devices"
+_ROOMS = ("edgewater_server", "edge_agent", "edgewater", "lake", "stream_jobs")
+_ANY = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - compared, not listened at
+_KINDS = {"mqtt": "mqtt", "log": "log", "kafka": "log", "agent": "http"}
+
+
+class Part:
+    """A live process of the deployment, by its status file."""
+
+    def __init__(self, name: str, pid: int) -> None:
+        """StopError when it is another user's: nobody else sees where it listens, and half the truth looks good."""
+        if not os.access(f"/proc/{pid}/fd", os.R_OK):
+            raise StopError(f"{name} (process {pid}) runs as another user; run this as that user, or as root")
+        self.name = name
+        self.pid = pid
+        self.arguments = local_machine.arguments_of(pid)
+        self.command = command_of(self.arguments) or name.partition("-")[0]
+        folder = Path(f"/proc/{pid}/cwd")
+        self.settings = settings_of(self.command, self.arguments, local_machine.environment_of(pid), folder)
+        self.folder = folder
+
+    @property
+    def brokers(self) -> list[str]:
+        """The URLs that it was told."""
+        return [url.strip() for url in self.settings.get("mqtt", "").split(",") if url.strip()]
+
+    def process(self) -> Process:
+        """As evidence."""
+        root, restrained = local_machine.rights_of(self.pid)
+        files = [self.folder / word for word in self.arguments if word.endswith(".py")]
+        plain = tuple(plain_elsewhere(",".join(self.brokers)))
+        return Process(
+            part=self.name, pid=self.pid, root=root, restrained=restrained,
+            password_shown=holds_password(" ".join(self.arguments)), plain_urls=plain,
+            function_files=tuple(str(file.resolve()) for file in files if self.command == "agent" and file.exists()),
+            settings_file=self.settings.get("config", ""),
+        )  # fmt: skip
+
+
+def gather(
+    directory: Path,
+    files: Mapping[str, Mapping[str, Any]],
+    alive: Mapping[str, bool],
+    brokers: Sequence[str] = (),
+    identity_folders: Sequence[Path] = (),
+) -> Evidence:
+    """The evidence. `files` and `alive`: as `status_cli.look` gives them; `brokers`: further URLs of MQTT brokers."""
+    # A bridge writes a second file, about its devices.
+    parts = [Part(name, files[name]["pid"]) for name, lives in alive.items() if lives and not name.endswith(_DEVICES)]
+    processes = tuple(part.process() for part in parts)
+    urls = [*brokers, *(url for part in parts for url in part.brokers)]
+    ports = _ports(parts, urls)
+    folders = {Path(part.folder, part.settings["identity"]) for part in parts if part.settings.get("identity")}
+    known = sorted({folder.resolve() for folder in [*folders, *identity_folders]})
+    with ThreadPoolExecutor(8) as pool:
+        seen = tuple(pool.map(lambda folder: _identity(folder, urls), known))
+    devices = [one for name in files if name.endswith(_DEVICES) for one in files[name].get("devices") or ()]
+    now_s = time.time()
+    settings_files = sorted({process.settings_file for process in processes if process.settings_file})
+    worker = next((part for part in parts if part.command == "worker"), None)
+    warnings = collect_warnings(Observed(str(directory), now_s, files, alive, {}, {}))
+    program = Path(__file__).parents[2]
+    written = [program, *(program / room for room in _ROOMS), *_files(processes)]
+    return Evidence(
+        processes=processes,
+        ports=ports,
+        identities=seen,
+        folders=tuple(_folders(directory, parts)),
+        secrets_shown=tuple(str(Path(file).resolve()) for file in settings_files if _shows_password(Path(file))),
+        writable=tuple(str(path) for path in written if local_machine.others_can_write(path)),
+        outside=tuple(outside()),
+        packages=sysconfig.get_path("purelib"),
+        python=f"{sys.version_info.major}.{sys.version_info.minor}",
+        python_ends=python_ends(),
+        today=datetime.now(UTC).strftime("%Y-%m"),
+        devices_known=len(devices) if any(part.command == "bridge" for part in parts) else None,
+        devices_silent=tuple(
+            str(one.get("device")) for one in devices if now_s - float(one.get("seen_at") or now_s) > _DAY_S
+        ),
+        retention=None if worker is None else worker.settings.get("retention", ""),
+        retention_unmatched=tuple(warning["name"] for warning in warnings if warning["setting"] == RETENTION_SETTING),
+    )
+
+
+def _files(processes: Sequence[Process]) -> list[Path]:
+    return [Path(file) for process in processes for file in process.function_files]
+
+
+def _shows_password(file: Path) -> bool:
+    try:
+        return local_machine.others_can_read(file) and holds_password(file.read_text("utf-8", "replace"))
+    except OSError:
+        return False
+
+
+def _ports(parts: Sequence[Part], urls: Sequence[str]) -> tuple[ServerPort, ...]:
+    """Every address that a part listens at, and every broker that one speaks to."""
+    found: dict[tuple[str, int], tuple[str, str, bool]] = {}
+    for part in parts:
+        for pid in local_machine.family(part.pid):
+            for host, port in local_machine.listeners(pid):
+                found.setdefault((host, port), (_KINDS.get(part.command, "other"), part.name, not is_loopback(host)))
+    ports = {port for _, port in found}
+    for url in urls:
+        address = _broker(url)
+        if address is not None and not (is_loopback(address[0]) and address[1] in ports):
+            found.setdefault(address, ("mqtt", "broker", not is_loopback(address[0])))
+
+    def ask(item: tuple[tuple[str, int], tuple[str, str, bool]]) -> ServerPort:
+        (host, port), (kind, part, elsewhere) = item
+        probed = probe(kind, part, _ANY.get(host, host), port, elsewhere=elsewhere)
+        return replace(probed, address=host_port(host, port))
+
+    with ThreadPoolExecutor(8) as pool:
+        return tuple(pool.map(ask, sorted(found.items())[:PORTS_MAX]))
+
+
+def _broker(url: str) -> tuple[str, int] | None:
+    try:
+        address = parse_mqtt_url(url.strip().partition(";")[0])
+    except SettingsError:
+        return None
+    return address.host, address.port
+
+
+def _identity(folder: Path, urls: Sequence[str]) -> Identity:
+    """An identity's files, and what the first broker with TLS gives to whoever has it."""
+    key = folder / identities.KEY
+    overhears = None
+    secure = next((url for url in urls if url.strip().startswith("mqtts://")), None)
+    address = None if secure is None else _broker(secure)
+    if address is not None:
+        try:
+            _, overhears, _ = visit(*address, identities.client_context(folder))
+        except SettingsError:
+            overhears = None
+    return Identity(
+        path=str(folder),
+        key_mode=key.stat().st_mode & 0o777 if key.exists() else None,
+        days_left=_days_left(folder / identities.CERTIFICATE),
+        revocations=(folder / identities.REVOKED).exists(),
+        overhears=overhears,
+    )
+
+
+def _days_left(certificate: Path) -> float | None:
+    """Days until the first certificate of a PEM file ends; None when it cannot be read."""
+    try:
+        return (read_holder(certificate.read_text("ascii")).until_s - time.time()) / _DAY_S
+    except (OSError, UnicodeDecodeError, DecodeError):
+        return None
+
+
+def _folders(directory: Path, parts: Sequence[Part]) -> list[Folder]:
+    """Where rows lie: those of the stack, and what the parts were told."""
+    names = {"lake": "lake", "log": "log", "spools": "agent"}
+    found = {what: directory / name for what, name in names.items() if (directory / name).is_dir()}
+    for part in parts:
+        place = part.settings.get({"agent": "dir", "log": "dir", "worker": "lake"}.get(part.command, ""), "")
+        path = Path(part.folder, place).resolve()
+        if place and "://" not in place and not any(path.is_relative_to(one.resolve()) for one in found.values()):
+            found[{"agent": f"spool of {part.name}", "worker": "lake"}.get(part.command, part.command)] = path
+    return [
+        Folder(
+            what=what, path=str(path.resolve()), others=local_machine.others_can_read(path),
+            encrypted=local_machine.disk_encrypted(path),
+        )
+        for what, path in found.items()
+    ]  # fmt: skip

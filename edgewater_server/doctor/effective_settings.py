@@ -1,0 +1,74 @@
+"""What a running part was told: its command line, its environment and its settings file, later ones first.
+
+Read as text, not through the part's own settings: a part may be of another version than the doctor.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from edgewater.errors import EdgewaterError, redacted
+from edgewater.settings.loading import names_read
+from edgewater.settings.sections import SECTIONS, declaration
+from edgewater.settings.toml_file import TomlFile
+from edgewater.system.listen_addresses import is_loopback
+
+__all__ = ["command_of", "holds_password", "plain_elsewhere", "settings_of"]
+
+_COMMANDS = ("agent", "bridge", "kafka", "log", "mapping", "mqtt", "worker")
+_PASSWORD = re.compile(r"://[^/@\s:,\"']*:[^/@\s,\"']+@")
+
+
+def command_of(arguments: Sequence[str]) -> str:
+    """`agent` of `edgewater agent run ...`; mosquitto is `mqtt`; empty for other programs."""
+    if arguments and Path(arguments[0]).name == "mosquitto":
+        return "mqtt"
+    return next((word for word, following in pairwise(arguments) if word in _COMMANDS and following == "run"), "")
+
+
+def settings_of(command: str, arguments: Sequence[str], environment: Mapping[str, str], folder: Path) -> dict[str, str]:
+    """Name -> value as text of all that was set; `config` is the settings file. Relative paths begin at `folder`."""
+    options: dict[str, str] = {}
+    for index, word in enumerate(arguments):
+        if word.startswith("--"):
+            name, equals, value = word[2:].partition("=")
+            name = name.replace("-", "_")
+            following = arguments[index + 1] if index + 1 < len(arguments) else ""
+            options[name] = value if equals else following
+    prefix = f"EDGEWATER_{command.upper()}__"
+    found = {name[len(prefix) :].lower(): value for name, value in environment.items() if name.startswith(prefix)}
+    if "config" in options:
+        options["config"] = str(folder / options["config"])
+        found = _table(Path(options["config"]), command) | found
+    names = names_read(declaration(command)) if command in SECTIONS else {}
+    return {names.get(name, name): value for name, value in (found | options).items()}
+
+
+def _table(file: Path, section: str) -> dict[str, str]:
+    try:
+        table = TomlFile.read(file).tables.get(section)
+    except EdgewaterError:
+        return {}
+    return {name: str(value) for name, value in table.items()} if isinstance(table, dict) else {}
+
+
+def holds_password(text: str) -> bool:
+    """Whether a URL with a password is in it."""
+    return _PASSWORD.search(text) is not None
+
+
+def plain_elsewhere(urls: str) -> list[str]:
+    """Of URLs separated by commas: those without TLS that lead to other machines, without their passwords."""
+    found = []
+    for url in filter(None, (one.strip() for one in urls.split(","))):
+        try:
+            parts = urlsplit(url)
+        except ValueError:
+            continue
+        if parts.scheme in ("mqtt", "http") and parts.hostname and not is_loopback(parts.hostname):
+            found.append(redacted(url))
+    return found

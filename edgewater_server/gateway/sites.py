@@ -1,0 +1,73 @@
+"""Which site each device is of, by the register in the lake; that is opened when a site is first called.
+
+**Delivery**: a change counts after _LOOK_S; while the lake is away, what was read last.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from typing import TYPE_CHECKING
+
+from edgewater.errors import EdgewaterError, quoted
+
+if TYPE_CHECKING:
+    from lake.commits import Commits
+
+__all__ = ["Sites"]
+
+_LOOK_S = 1.0
+
+log = logging.getLogger("edgewater.gateway")
+
+
+class Sites:
+    """Of the lake at `location`."""
+
+    def __init__(self, location: str) -> None:
+        self._location = location
+        self._lake: Commits | None = None
+        self._version: object = None
+        self._sites: dict[str, str | None] = {}
+        self._known: set[str | None] = set()
+        self._problem = ""
+        self._look: asyncio.Task[None] | None = None
+        self._look_at_s = 0.0
+
+    def of(self, device: str) -> str | None:
+        """As it was last read."""
+        return self._sites.get(device)
+
+    async def unknown(self, site: str) -> str:
+        """Why no device of `site` is known; nothing when there are some."""
+        if not self._location:
+            return "this gateway knows no sites; start it with the setting lake"
+        if self._look is None or (self._look.done() and time.monotonic() >= self._look_at_s):
+            self._look_at_s = time.monotonic() + _LOOK_S
+            self._look = asyncio.create_task(asyncio.to_thread(self._read))
+        if not self._look.done():
+            patience_s = max(0.0, self._look_at_s - time.monotonic()) if site in self._known else None
+            await asyncio.wait([self._look], timeout=patience_s)
+        if site in self._known:
+            return ""
+        return self._problem or f"no device is of site {quoted(site)}; edgewater devices set DEVICE site=SITE"
+
+    def _read(self) -> None:
+        from lake.commits import open_commits
+        from lake.devices.registry import register_version, registered
+        from lake.lazy_imports.deferred_pandas import pandas_later
+
+        try:
+            if self._lake is None:
+                pandas_later()
+                self._lake = open_commits(self._location)
+            snapshot = self._lake.snapshot()
+            if register_version(snapshot) != self._version:
+                self._sites = {name: entry.values.get("site") for name, entry in registered(snapshot).items()}
+                self._known, self._version = set(self._sites.values()), register_version(snapshot)
+            self._problem = ""
+        except (EdgewaterError, OSError) as error:
+            if not self._problem:
+                log.warning("the register cannot be read: %s", error)
+            self._problem = "the register of devices cannot be read; the gateway's log says why"

@@ -1,0 +1,251 @@
+"""The Kafka protocol's messages: the one module that knows kafka-python's `kafka.protocol`.
+
+Requests are decoded and responses encoded with the same schemas the client library uses (Apache Kafka's own message
+definitions). A response is built without a version and encoded for the version of its request, so one handler serves
+all versions. On the wire (https://kafka.apache.org/protocol): a frame is an int32 length and that many bytes; a request
+begins with api key int16, version int16, correlation id int32, client id (int16 length, or -1), then in flexible
+versions tagged fields.
+
+Versions are capped below the flexible ones wherever nothing is lost by it. Produce and Fetch stay below 13 (topic ids
+instead of names); the next-generation group protocol (KIP-848) and transactions are not offered.
+
+**Bounds**: each request is walked through by `shape.py` before the library decodes it; frames are bounded by whoever
+reads them.
+"""
+
+from __future__ import annotations
+
+import functools
+import struct
+from dataclasses import dataclass
+from typing import Any
+
+from kafka.protocol.admin import (
+    AlterConfigsRequest,
+    AlterConfigsResponse,
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+    DeleteGroupsRequest,
+    DeleteGroupsResponse,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DeleteTopicsRequest,
+    DeleteTopicsResponse,
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+    DescribeConfigsRequest,
+    DescribeConfigsResponse,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
+    ListGroupsRequest,
+    ListGroupsResponse,
+)
+from kafka.protocol.consumer import (
+    FetchRequest,
+    FetchResponse,
+    HeartbeatRequest,
+    HeartbeatResponse,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    SyncGroupRequest,
+    SyncGroupResponse,
+)
+from kafka.protocol.metadata import (
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+    MetadataRequest,
+    MetadataResponse,
+)
+from kafka.protocol.producer import (
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+    ProduceRequest,
+    ProduceResponse,
+)
+
+from edgewater.errors import DecodeError
+
+from .request_validation import Array, Plan, Tags, Text, check_shape, joined
+
+__all__ = [
+    "API_VERSIONS_KEY",
+    "PRODUCE_KEY",
+    "SUPPORTED",
+    "AlterConfigsResponse",
+    "ApiVersionsResponse",
+    "CreatePartitionsResponse",
+    "CreateTopicsResponse",
+    "DeleteGroupsResponse",
+    "DeleteRecordsResponse",
+    "DeleteTopicsResponse",
+    "DescribeClusterResponse",
+    "DescribeConfigsResponse",
+    "DescribeGroupsResponse",
+    "FetchResponse",
+    "FindCoordinatorResponse",
+    "HeartbeatResponse",
+    "IncrementalAlterConfigsResponse",
+    "InitProducerIdResponse",
+    "JoinGroupResponse",
+    "LeaveGroupResponse",
+    "ListGroupsResponse",
+    "ListOffsetsResponse",
+    "MetadataResponse",
+    "OffsetCommitResponse",
+    "OffsetDeleteResponse",
+    "OffsetFetchResponse",
+    "ProduceResponse",
+    "Request",
+    "SyncGroupResponse",
+    "UnsupportedRequestError",
+    "advertised",
+    "decode_request",
+    "encode_response",
+]
+
+PRODUCE_KEY = 0
+API_VERSIONS_KEY = 18
+
+SUPPORTED: dict[int, tuple[Any, int, int]] = {
+    request.API_KEY: (request, least, most)
+    for request, least, most in (
+        (ProduceRequest, 3, 8),
+        (FetchRequest, 4, 11),
+        (ListOffsetsRequest, 1, 5),
+        (MetadataRequest, 0, 12),
+        (OffsetCommitRequest, 2, 7),
+        (OffsetFetchRequest, 1, 5),
+        (FindCoordinatorRequest, 0, 2),
+        (JoinGroupRequest, 0, 5),
+        (HeartbeatRequest, 0, 3),
+        (LeaveGroupRequest, 0, 3),
+        (SyncGroupRequest, 0, 3),
+        (DescribeGroupsRequest, 0, 4),
+        (ListGroupsRequest, 0, 2),
+        (ApiVersionsRequest, 0, 3),
+        (CreateTopicsRequest, 2, 4),
+        (DeleteTopicsRequest, 1, 3),
+        (DeleteRecordsRequest, 0, 1),
+        (InitProducerIdRequest, 0, 1),
+        (DescribeConfigsRequest, 1, 3),
+        (AlterConfigsRequest, 0, 1),
+        (CreatePartitionsRequest, 0, 1),
+        (DeleteGroupsRequest, 0, 1),
+        (IncrementalAlterConfigsRequest, 0, 0),
+        (OffsetDeleteRequest, 0, 0),
+        (DescribeClusterRequest, 0, 1),
+    )
+}
+"""Api key -> (request class, least version, most version)."""
+
+_HEAD = struct.Struct(">hhih")
+_CLIENT_ID_BYTES_MAX = 1024
+_FIXED_BYTES = {"bool": 1, "int8": 1, "int16": 2, "uint16": 2, "int32": 4, "int64": 8, "float64": 8, "uuid": 16}
+_WIDE = {"string": False, "bytes": True, "records": True}
+
+
+class UnsupportedRequestError(DecodeError):
+    """A request that this log does not know in this version; `key`, `version` and `correlation_id` are set."""
+
+    def __init__(self, key: int, version: int, correlation_id: int) -> None:
+        super().__init__(f"request {key} in version {version} is not supported")
+        self.key, self.version, self.correlation_id = key, version, correlation_id
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """One decoded request; `body` has the message's fields as attributes, in snake case."""
+
+    key: int
+    version: int
+    correlation_id: int
+    client_id: str
+    client_host: str
+    body: Any
+
+
+def advertised() -> list[tuple[int, int, int]]:
+    """(api key, least, most version) for ApiVersions.
+
+    Produce begins at 0, because librdkafka takes a higher one for a broker that it cannot use (KAFKA-18659).
+    """
+    return [(key, 0 if key == PRODUCE_KEY else least, most) for key, (_, least, most) in sorted(SUPPORTED.items())]
+
+
+@functools.cache
+def _plan(key: int, version: int) -> Plan:
+    """What follows the client id in a request of this kind."""
+    request_class = SUPPORTED[key][0]
+    flexible = request_class.flexible_version_q(version)
+    body = _plan_of(request_class.fields.values(), version, flexible=flexible)
+    return (Tags(), *body) if flexible else body
+
+
+def _plan_of(fields: Any, version: int, *, flexible: bool) -> Plan:
+    steps: list[int | Text | Array | Tags] = []
+    for field in fields:
+        if not field.for_version_q(version) or field.tagged_field_q(version):
+            continue
+        nullable = field.nullable_for_version_q(version)
+        if field.is_struct_array():
+            steps.append(Array(flexible, nullable, _plan_of(field.fields.values(), version, flexible=flexible)))
+        elif field.is_array():
+            steps.append(Array(flexible, nullable, (_simple(field.array_of.type_str, flexible, nullable=False),)))
+        else:
+            steps.append(_simple(field.type_str, flexible, nullable))
+    if flexible:
+        steps.append(Tags())
+    return joined(steps)
+
+
+def _simple(kind: str, flexible: bool, nullable: bool) -> int | Text:
+    return _FIXED_BYTES.get(kind) or Text(_WIDE[kind], flexible, nullable)
+
+
+def decode_request(frame: memoryview, client_host: str = "") -> Request:
+    """The request in `frame` (without its length); keeps nothing of `frame`.
+
+    Raises DecodeError for bytes that are none, UnsupportedRequestError for what is not in SUPPORTED.
+    """
+    if len(frame) < _HEAD.size:
+        raise DecodeError(f"request of {len(frame)} bytes is shorter than its header")
+    key, version, correlation_id, client_bytes = _HEAD.unpack_from(frame)
+    request_class, least, most = SUPPORTED.get(key, (None, 0, -1))
+    if not least <= version <= most:
+        raise UnsupportedRequestError(key, version, correlation_id)
+    position = _HEAD.size + max(0, client_bytes)
+    if client_bytes > _CLIENT_ID_BYTES_MAX or position > len(frame):
+        raise DecodeError(f"client id of {client_bytes} bytes; at most {_CLIENT_ID_BYTES_MAX}, within the request")
+    try:
+        client_id = str(frame[_HEAD.size : position], "utf-8")
+        position = check_shape(_plan(key, version), frame, position)
+        body = request_class.decode(frame[position:], version=version)
+    except DecodeError as error:
+        raise DecodeError(f"request {key} v{version}: {error}") from None
+    except (struct.error, ValueError, IndexError, TypeError, OverflowError) as error:
+        raise DecodeError(f"request {key} v{version} cannot be decoded: {error}") from None
+    return Request(key, version, correlation_id, client_id, client_host, body)
+
+
+def encode_response(request: Request, response: Any, version: int | None = None) -> bytearray:
+    """The frame, length included, that answers `request`."""
+    response.API_VERSION = request.version if version is None else version
+    response.with_header(request.correlation_id)
+    frame: bytearray = response.encode(header=True, framed=True)
+    return frame

@@ -1,0 +1,362 @@
+"""The embedded MQTT broker: amqtt with a delivery path that is bounded and keeps order.
+
+amqtt reads and answers CONNECT, SUBSCRIBE, PINGREQ and QoS 2, and keeps subscriptions, wills and retained messages.
+Ours is what happens to a QoS 0 or 1 message (`mqtt_delivery.py`), and what amqtt 0.12.1 does not do or does wrong: a
+second client with the same id takes over and the first is closed, keep-alive is enforced, sizes and queues have bounds,
+closing a stalled connection does not hang, and a retained message goes only to those who subscribed to it.
+docs/adr/0003-mqtt-brokers.md says why this broker, and what it cannot do.
+
+With an identity, clients come in by TLS with a certificate, and `mqtt_access.py` decides what its common name may
+publish and read: messages, wills, retained ones. What is refused is acknowledged, dropped and reported. Client ids are
+apart for each name, so that none takes another's session.
+
+**Delivery**: QoS 1 while everybody is connected; a PUBACK means that the message has been given to each connected
+subscriber's connection or queue. Nothing survives the end of the process, and every session is clean: a subscriber
+that was away has missed what was published. Devices trim their spools on the bridge's acknowledged seq, never on
+PUBACK.
+**Bounds**: connections, bytes of a packet, waiting bytes and messages of each subscriber, subscriptions, retained bytes
+(`mqtt_settings.py`). Subscriptions are granted at most QoS 1. At a bound publishers wait, or the client is closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from amqtt.broker import Broker
+from amqtt.errors import AMQTTError, BrokerError, MQTTError
+from amqtt.mqtt.protocol.broker_handler import BrokerProtocolHandler
+
+from edgewater.errors import quoted
+from edgewater.protocol.dead_letter_records import Rate
+from edgewater.system.listen_addresses import cannot_listen, find_dead_peers
+
+from .acl import Access, Action
+from .connection import Connection, Reader, UnexpectedTlsError, Version5Error, Writer
+from .denied_publishes import Refusals
+from .handshake_errors import reason_of
+from .password_auth import Logins
+from .sensor_acl import advice_on_topics, tries_by_itself
+from .settings import MqttSettings
+from .subscriber_queues import TopicCache, matches
+from .tls_listener import IdentityPort
+
+__all__ = ["EmbeddedBroker"]
+
+_log = logging.getLogger(__name__)
+_CONNECT_TIMEOUT_S = 10.0
+_FILTERS_MAX = 50_000
+_FILTER_CHARACTERS_MAX = 1024
+_REFUSED = 0x80
+_RETAINED_FRAME_BYTES = 512
+"""Of each retained message, beside topic and payload."""
+_CONNACK_WRONG_PASSWORD, _CONNACK_NOT_AUTHORIZED = b"\x20\x02\x00\x04", b"\x20\x02\x00\x05"
+_CONNACK_NOT_5 = b"\x20\x03\x00\x84\x00"
+"""Unsupported protocol version, as MQTT 5 says it (section 3.2)."""
+
+
+class _Subscriptions(dict[str, list[tuple[Any, int]]]):
+    """By filter. amqtt goes through all of them for each client that comes, to send it what is retained for its own,
+    and writes them out for a log that nobody reads: with 10,000 devices that is all it does. A client that comes has
+    none here."""
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(())
+
+    def __repr__(self) -> str:
+        return f"{len(self)} filters"
+
+
+class EmbeddedBroker(Broker):
+    """amqtt's broker with our connections. `access` rules those who come in with a certificate."""
+
+    def __init__(self, settings: MqttSettings, access: Access) -> None:
+        binds = {"default": f"{settings.host}:{settings.port}"}
+        if settings.local_port:
+            binds["local"] = f"127.0.0.1:{settings.local_port}"
+        if settings.plain_text_port:
+            binds["plain"] = f"{settings.host}:{settings.plain_text_port}"
+        super().__init__(
+            {"listeners": {name: {"type": "tcp", "bind": bind} for name, bind in binds.items()}, "plugins": {}}
+        )
+        self._subscriptions = _Subscriptions()
+        self.settings = settings
+        self.refusals = Refusals()
+        self._access = self._access_of_all = access
+        self._logins = Logins(Path(settings.passwords)) if settings.passwords else None
+        self._identity_port: IdentityPort | None = None
+        if settings.identity:
+            self._identity_port = IdentityPort(
+                Path(settings.identity), self._handshake_done, self._handshake_failed, certified=self._logins is None
+            )
+        self.connections = 0
+        self.received = 0
+        self.received_bytes = 0
+        self.refused = 0
+        self.cut_off = 0
+        self._sent_before = 0
+        self._retained_bytes = 0
+        self._retained_log = Rate(1 / 60, 1)
+        self._cache: TopicCache[Any] = TopicCache(self._may_read)
+        self._filters: dict[int, dict[str, None]] = {}
+        """By a session's identity, what it is subscribed to."""
+        self.follow_passwords()
+
+    @property
+    def port(self) -> int:
+        """The port that it listens on, once started."""
+        return int(self._servers["default"].instance.sockets[0].getsockname()[1])
+
+    async def start(self) -> None:
+        """Listen; StopError when the port cannot be had."""
+        try:
+            await super().start()
+        except (AMQTTError, BrokerError, OSError) as error:
+            raise cannot_listen(self.settings.host, self.settings.port, error) from error
+
+    def counters(self) -> dict[str, int]:
+        """What the status file shows: totals since start, and what waits now."""
+        outboxes = [handler.outbox for _, handler in self._sessions.values()]
+        return {
+            "connections": self.connections,
+            "messages_received": self.received,
+            "bytes_received": self.received_bytes,
+            "messages_sent": self._sent_before + sum(outbox.sent for outbox in outboxes),
+            "bytes_waiting": sum(outbox.bytes for outbox in outboxes),
+            "connections_refused": self.refused,
+            "subscribers_cut_off": self.cut_off,
+        }
+
+    async def _create_server_instance(self, listener_name: str, *where: Any) -> Any:
+        if listener_name == "default" and self._identity_port is not None:
+            return await self._identity_port.open(self.settings.host, self.settings.port)
+        return await super()._create_server_instance(listener_name, *where)
+
+    async def _handshake_done(self, trust: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await self.stream_connected(reader, writer, "default", trust)
+
+    def _handshake_failed(self, address: str, error: ssl.SSLError) -> None:
+        self._turned_away(address, f"did not come in: {reason_of(error)}")
+
+    def _turned_away(self, address: str, why: str) -> None:
+        self.refusals.turned_away(address, why, now_s=time.monotonic(), time_s=time.time())
+
+    async def follow_identity(self) -> None:
+        """Use certificates that have changed; close those who came in under other CAs or revocations."""
+        port = self._identity_port
+        if port is None:
+            return
+        self._servers["default"].instance = await port.follow(self._servers["default"].instance)
+        for _, handler in list(self._sessions.values()):
+            if handler.certified and handler.trust != port.trust:
+                handler.cut("CAs or revoked certificates have changed; it may come again")
+
+    def follow_passwords(self) -> None:
+        """Use passwords that have changed; close those who came in with the former ones."""
+        if self._logins is None or not (changed := self._logins.changed()):
+            return
+        self._access = self._access_of_all.with_rules(self._logins.rules())
+        self._cache.clear()
+        for _, handler in list(self._sessions.values()):
+            if not handler.certified and handler.name in changed:
+                handler.cut("its password is another one now, or was taken away")
+
+    def allows(self, name: str, action: Action, topic: str) -> bool:
+        """Whether the rules grant it; if not, it is counted and reported."""
+        refused = self._access.refuses(name, action, topic)
+        sensor = self._logins is not None and name in self._logins.sensors
+        if refused and not (sensor and tries_by_itself(action, topic)):
+            why = (advice_on_topics(name),) if sensor else ()
+            self.refusals.add(name, action, topic, *why, now_s=time.monotonic(), time_s=time.time())
+        return not refused
+
+    def _may_read(self, session: Any, topic: str) -> bool:
+        return session.username is None or not self._access.refuses(session.username, "read", topic)
+
+    async def stream_connected(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, listener_name: str, trust: int = 0
+    ) -> None:
+        if self.connections >= self.settings.connections_max:
+            self.refused += 1
+            self.refusals.drop(
+                f"a connection was closed: there are {self.connections} already; raise connections_max in [mqtt]",
+                time.time(),
+            )
+            writer.transport.abort()
+            return
+        self.connections += 1
+        writer.transport.set_write_buffer_limits(high=256 * 1024)
+        find_dead_peers(writer.get_extra_info("socket"))
+        try:
+            open_to_all = self._identity_port is None or listener_name == "local"
+            await self._client_connected(listener_name, Reader(reader), Writer(writer, trust, open_to_all=open_to_all))
+        except (OSError, ValueError, IndexError) as error:
+            _log.warning("closing a connection: %s", error)
+        finally:
+            self.connections -= 1
+            writer.close()
+
+    async def _initialize_client_session(self, reader: Any, writer: Any, *_: Any) -> tuple[Connection, Any]:
+        """CONNECT by amqtt; then a client of the same id goes, and no await comes before the new one is registered."""
+        try:
+            async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                _, session = await BrokerProtocolHandler.init_from_connect(reader, writer, self.plugins_manager)
+        except Version5Error:
+            writer.write(_CONNACK_NOT_5)
+            raise
+        except UnexpectedTlsError:
+            address = (writer.get_peer_info() or ("somebody",))[0]
+            secure = f"use port {self.port}" if self.settings.identity else "write mqtt:// there, or turn TLS off"
+            self._turned_away(address, f"speaks TLS to a port that does not; {secure}")
+            raise
+        except TimeoutError:
+            raise MQTTError(f"no CONNECT within {_CONNECT_TIMEOUT_S} s") from None
+        if writer.name is None and not writer.open_to_all:
+            await self._log_in(session, writer)
+        session.username = writer.name
+        if writer.certified:
+            port = self._identity_port
+            if not writer.name or port is None or writer.trust != port.trust:
+                raise MQTTError(f"the certificate of {writer.name!r} has no common name, or is to be shown again")
+        if writer.name is not None:
+            session.client_id = f"{writer.name}/{session.client_id}"
+        # Every session is clean: the answer says "no session present", which MQTT allows a server to say always.
+        session.clean_session, session.parent = True, 0
+        while session.client_id in self._sessions:
+            await self._remove(session.client_id)
+        return Connection(self, reader.stream, writer, self.settings.in_flight_max), session
+
+    async def _log_in(self, session: Any, writer: Writer) -> None:
+        """Give the writer the name of a user whose password is right; MQTTError for others, after an answer."""
+        assert self._logins is not None, "without them TLS asks for a certificate"
+        address = str(session.remote_address)
+        # A password may be a moment old.
+        self.follow_passwords()
+        why = await self._logins.refuses(
+            address, session.username, session.password, plain_text=writer.get_ssl_info() is None
+        )
+        if why:
+            self._turned_away(address, why)
+            writer.write(_CONNACK_WRONG_PASSWORD if session.username else _CONNACK_NOT_AUTHORIZED)
+            await writer.close()
+            raise MQTTError(why)
+        writer.name = session.username
+
+    async def _authenticate(self, *_: Any) -> bool:
+        return True
+
+    async def _remove(self, client_id: str) -> None:
+        """Forget a session and end its connection."""
+        session, handler = self._sessions.pop(client_id)
+        self._sent_before += handler.outbox.sent
+        await self._del_all_subscriptions(session)
+        handler.end(None)
+        await handler.stop()
+
+    async def _handle_disconnect(self, client_session: Any, handler: Any, disconnect_waiter: Any) -> None:
+        await super()._handle_disconnect(client_session, handler, disconnect_waiter)
+        if self._sessions.get(client_session.client_id, (None, None))[1] is handler:
+            await self._remove(client_session.client_id)
+
+    async def _session_monitor(self) -> None:
+        """Instead of amqtt's, which may remove a client that has just come back: enforce keep-alives."""
+        while True:
+            await asyncio.sleep(1)
+            for _, handler in list(self._sessions.values()):
+                if handler.session is not None and handler.idle_too_long:
+                    handler.cut("silent for longer than its keep-alive, or stopped within a packet")
+
+    async def add_subscription(self, subscription: tuple[str, int], session: Any) -> int:
+        topic_filter, qos = subscription
+        if topic_filter.startswith("$share/") or len(topic_filter) > _FILTER_CHARACTERS_MAX:
+            return _REFUSED  # amqtt would grant a shared one, and never deliver
+        if session.username is not None and not self.allows(session.username, "subscribe to", topic_filter):
+            return _REFUSED
+        if topic_filter not in self._subscriptions and len(self._subscriptions) >= _FILTERS_MAX:
+            return _REFUSED
+        self._del_subscription(topic_filter, session)
+        granted = int(await super().add_subscription((topic_filter, min(qos, 1)), session))
+        if granted != _REFUSED:
+            self._filters.setdefault(id(session), {})[topic_filter] = None
+            self._cache.changed(topic_filter, subscribed=True)
+        return granted
+
+    def _del_subscription(self, a_filter: str, session: Any) -> int:
+        """amqtt compares client ids, and so would remove those of a client that has just come back."""
+        entries = self._subscriptions.get(a_filter, [])
+        kept = [entry for entry in entries if entry[0] is not session]
+        removed = len(entries) - len(kept)
+        if removed:
+            entries[:] = kept
+            if not kept:
+                del self._subscriptions[a_filter]
+            self._filters.get(id(session), {}).pop(a_filter, None)
+            self._cache.changed(a_filter, subscribed=bool(kept))
+        return removed
+
+    async def _del_all_subscriptions(self, session: Any) -> None:
+        for topic_filter in self._filters.pop(id(session), {}):
+            self._del_subscription(topic_filter, session)
+
+    async def deliver(self, topic: str, payload: bytes | memoryview, qos: int) -> None:
+        """Put a message into each subscriber's outbox, waiting for room where one is full."""
+        self.received += 1
+        self.received_bytes += len(payload)
+        name = topic.encode()
+        field = len(name).to_bytes(2, "big") + name
+        for session, qos_max in self._cache.subscribers(topic, self._subscriptions):
+            handler = self._get_handler(session)
+            if handler is None or handler.session is not session:
+                continue
+            if handler.outbox.full and not await handler.outbox.space():
+                self.cut_off += 1
+                why = f"its queue was full and it took nothing for {self.settings.stall_timeout_s} s"
+                self.refusals.drop(f"messages for {quoted(session.client_id)}: {why}", time.time())
+                handler.cut(why)
+            handler.outbox.offer(field, payload, min(qos, qos_max))
+
+    async def _broadcast_message(self, session: Any, topic: Any, data: Any, force_qos: int | None = None) -> None:
+        """amqtt's way in for wills and QoS 2."""
+        name = session.username
+        if topic and data is not None and (name is None or self.allows(name, "publish to", topic)):
+            await self.deliver(topic, bytes(data), 1 if force_qos is None else force_qos)
+
+    async def retain_message(self, source: Any, topic_name: Any, data: Any, qos: int | None = None) -> None:
+        if source.username is not None and self._access.refuses(source.username, "publish to", topic_name):
+            return  # counted when it was published
+        before = self._retained_messages.get(topic_name)
+        change = _retained_size(topic_name, data) - (_retained_size(topic_name, before.data) if before else 0)
+        if change > 0 and self._retained_bytes + change > self.settings.retained_bytes_max:
+            self.refusals.drop(
+                f"{quoted(topic_name)} is not retained: {self._retained_bytes:,} bytes are already; raise "
+                "retained_bytes_max in [mqtt]",
+                time.time(),
+            )
+            if self._retained_log.take(time.monotonic()):
+                _log.warning("not retaining %.200s: %d bytes are retained already", topic_name, self._retained_bytes)
+            return
+        self._retained_bytes += change
+        await super().retain_message(None, topic_name, data, qos)
+
+    async def _publish_retained_messages_for_subscription(self, subscription: tuple[str, int], session: Any) -> None:
+        """Never waits: amqtt calls this for every filter of every client, while it walks over them."""
+        topic_filter, qos = subscription
+        handler = self._get_handler(session)
+        # A client that is gone before its subscription was looked at has none.
+        if handler is None or all(one is not session for one, _ in self._subscriptions.get(topic_filter, ())):
+            return
+        outbox = handler.outbox
+        for topic, message in self._retained_messages.items():
+            if not outbox.full and matches(topic, topic_filter) and self._may_read(session, topic):
+                field = len(topic.encode()).to_bytes(2, "big") + topic.encode()
+                outbox.offer(field, bytes(message.data), min(qos, message.qos or 0), retain=True)
+
+
+def _retained_size(topic: str, data: Any) -> int:
+    """Bytes that a retained message takes, about; an empty one is deleted."""
+    return len(data) + len(topic) + _RETAINED_FRAME_BYTES if data else 0

@@ -1,0 +1,282 @@
+"""A client's connection to the embedded MQTT broker: reads its packets in order, and sends it what it subscribed to.
+
+amqtt reads CONNECT through `Reader` and answers SUBSCRIBE, PINGREQ and QoS 2; ours are the packets of messages with QoS
+0 and 1, the keep-alive, and an end that never waits for the other side.
+
+**Delivery**: a PUBACK is sent once the broker has given the message to every connected subscriber. **Bounds**: bytes of
+a packet, requests and QoS 2 messages under way, `_PACKET_TIMEOUT_S` for a packet that has begun.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from typing import Any, Protocol
+
+from amqtt.adapters import BufferReader, StreamReaderAdapter, StreamWriterAdapter
+from amqtt.errors import AMQTTError, MQTTError, NoDataError
+from amqtt.mqtt import packet_class
+from amqtt.mqtt.packet import PUBACK, PUBLISH, SUBSCRIBE, UNSUBSCRIBE, MQTTFixedHeader
+from amqtt.mqtt.protocol.broker_handler import BrokerProtocolHandler
+
+from edgewater.errors import DecodeError, EdgewaterError, LimitError, RejectError
+
+from .acl import Action
+from .settings import MqttSettings
+from .subscriber_queues import Outbox
+from .tls_listener import common_name
+
+__all__ = ["Connection", "Reader", "Receiver", "UnexpectedTlsError", "Version5Error", "Writer"]
+
+_log = logging.getLogger(__name__)
+_CLOSE_FLUSH_S = 2.0
+_KEEP_ALIVE_FACTOR = 1.5
+_PACKET_TIMEOUT_S = 60.0
+"""In which a packet that has begun must be there whole, also of a client without keep-alive."""
+_PENDING_REQUESTS_MAX = 16
+_TLS_HANDSHAKE = b"\x16"
+"""The first byte, where CONNECT has 0x10."""
+_HANDLERS = {
+    5: "handle_pubrec",
+    6: "handle_pubrel",
+    7: "handle_pubcomp",
+    8: "handle_subscribe",
+    10: "handle_unsubscribe",
+    12: "handle_pingreq",
+    14: "handle_disconnect",
+}
+"""Control packets a connected client may send, beside PUBLISH and PUBACK, and the method of amqtt that answers."""
+
+
+class Receiver(Protocol):
+    """What a connection needs of its broker."""
+
+    settings: MqttSettings
+    plugins_manager: Any
+
+    def allows(self, name: str, action: Action, topic: str) -> bool:
+        """Whether the client of this name may do that."""
+
+    async def deliver(self, topic: str, payload: bytes | memoryview, qos: int) -> None:
+        """Give a message to its subscribers."""
+
+    async def retain_message(self, source: Any, topic_name: Any, data: Any, qos: int | None = None) -> None:
+        """Keep a message for later subscribers."""
+
+
+class Version5Error(MQTTError):
+    """A CONNECT of MQTT 5."""
+
+
+class UnexpectedTlsError(MQTTError):
+    """A TLS handshake where MQTT begins at once."""
+
+
+class Reader(StreamReaderAdapter):
+    """Reading side of a connection: amqtt reads CONNECT through it, ours the rest from `stream`."""
+
+    def __init__(self, stream: asyncio.StreamReader) -> None:
+        super().__init__(stream)
+        self.stream = stream
+        self._before = b""
+
+    async def read(self, n: int = -1) -> bytes:
+        data = await super().read(n)
+        if not self._before and data[:1] == _TLS_HANDSHAKE:
+            raise UnexpectedTlsError("a client speaks TLS to a port without it")
+        if (self._before, data) == (b"MQTT", b"\x05"):
+            # What follows means something else than in MQTT 3.1.1, so nothing more is read.
+            raise Version5Error("a client asks for MQTT 5, this broker speaks 3.1.1")
+        self._before = data
+        return bytes(data)
+
+
+class Writer(StreamWriterAdapter):
+    """Writing side of a connection whose `close` never waits for the other end."""
+
+    is_closed: bool
+
+    def __init__(self, writer: asyncio.StreamWriter, trust: int, *, open_to_all: bool = True) -> None:
+        """`open_to_all`: a client needs neither certificate nor password."""
+        super().__init__(writer)
+        self.name = common_name(writer)
+        self.certified = self.name is not None
+        self.trust = trust
+        self.open_to_all = open_to_all
+
+    def waiting(self) -> int:
+        return int(self._writer.transport.get_write_buffer_size())
+
+    async def close(self) -> None:
+        if self.is_closed:
+            return
+        self.is_closed = True
+        transport = self._writer.transport
+        transport.close()
+        if transport.get_write_buffer_size():
+            asyncio.get_running_loop().call_later(_CLOSE_FLUSH_S, transport.abort)
+
+    def abort(self) -> None:
+        """Close now; what was not sent is lost."""
+        self.is_closed = True
+        self._writer.transport.abort()
+
+
+class Connection(BrokerProtocolHandler):
+    """One connected client: reads its packets in order, and owns the outbox of what it subscribed to."""
+
+    def __init__(self, broker: Receiver, stream: asyncio.StreamReader, writer: Writer, qos2_max: int) -> None:
+        super().__init__(broker.plugins_manager)
+        self._broker = broker
+        self._stream = stream
+        self._loop_time = asyncio.get_running_loop().time
+        self._ended: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._qos2_max = qos2_max
+        self._pending_subscriptions: asyncio.Queue[Any] = asyncio.Queue(_PENDING_REQUESTS_MAX)
+        self._pending_unsubscriptions: asyncio.Queue[Any] = asyncio.Queue(_PENDING_REQUESTS_MAX)
+        self.outbox = Outbox(writer, broker.settings, self._loop_time)
+        self.name = writer.name
+        """The certificate's common name, or the user whose password was right; None where everything is allowed."""
+        self.certified = writer.certified
+        self.trust = writer.trust
+        self.read_at = self._loop_time()
+        self.packet_began_at = math.inf
+
+    def attach(self, session: Any, reader: Any, writer: Any) -> None:
+        super().attach(session, reader, writer)
+        # amqtt's timers only log; the broker's monitor enforces the keep-alive.
+        self.keepalive_timeout = None
+        session.delivered_message_queue = asyncio.Queue(self._qos2_max)
+
+    @property
+    def idle_too_long(self) -> bool:
+        """Whether the client was silent for one and a half times its keep-alive (MQTT 3.1.1 section 3.1.2.10), or sent
+        only a part of a packet for `_PACKET_TIMEOUT_S`."""
+        if self._loop_time() - self.packet_began_at > _PACKET_TIMEOUT_S:
+            return True
+        keep_alive = self.session.keep_alive
+        return bool(keep_alive) and self._loop_time() - self.read_at > keep_alive * _KEEP_ALIVE_FACTOR
+
+    async def start(self) -> None:
+        self._spawn(self._send_loop())
+        await super().start()
+
+    async def stop(self) -> None:
+        self.outbox.close()
+        self.end(None)
+        for task in self._tasks - {asyncio.current_task()}:
+            task.cancel()
+        await super().stop()
+
+    async def wait_disconnect(self) -> Any:
+        return await asyncio.shield(self._ended)
+
+    async def handle_disconnect(self, disconnect: Any) -> None:
+        self.end(disconnect)
+
+    def end(self, disconnect: Any) -> None:
+        """Let amqtt's loop for this client finish; without a DISCONNECT packet the client's will is published."""
+        if not self._ended.done():
+            self._ended.set_result(disconnect)
+
+    def cut(self, why: str) -> None:
+        """Close the connection now, without waiting for the client to take what was sent."""
+        _log.warning("closing %s: %s", self.session.client_id, why)
+        self.outbox.close()
+        self.end(None)
+        self.writer.abort()
+
+    def _spawn(self, coroutine: Any) -> None:
+        task = asyncio.ensure_future(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._finished)
+
+    def _finished(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and task.exception() is not None:
+            self.cut(f"{task.exception()}")
+
+    async def _send_loop(self) -> None:
+        try:
+            await self.outbox.run()
+        except OSError:
+            self.end(None)
+
+    async def _reader_loop(self) -> None:
+        self._reader_ready.set()
+        try:
+            while await self._read_packet():
+                pass
+        except (asyncio.IncompleteReadError, OSError, asyncio.CancelledError):
+            pass  # the connection is gone, or `stop` ends this task: what follows is the same
+        except (EdgewaterError, AMQTTError, MQTTError, NoDataError, ValueError, IndexError) as error:
+            self.cut(str(error))
+        self.end(None)
+        self._reader_stopped.set()
+        await self.stop()
+
+    async def _read_packet(self) -> bool:
+        """Read and handle one control packet; False after DISCONNECT."""
+        first, length = await self._stream.readexactly(2)
+        self.packet_began_at = self._loop_time()
+        if length & 0x80:
+            length &= 0x7F
+            for shift in (7, 14, 21):
+                (byte,) = await self._stream.readexactly(1)
+                length |= (byte & 0x7F) << shift
+                if not byte & 0x80:
+                    break
+            else:
+                raise DecodeError("the length of an MQTT packet has more than four bytes")
+        if length > self._broker.settings.packet_bytes_max:
+            raise LimitError(
+                "MQTT packet bytes", length, self._broker.settings.packet_bytes_max, "send smaller batches or raise"
+                " mqtt.packet_bytes_max"
+            )  # fmt: skip
+        body = await self._stream.readexactly(length) if length else b""
+        self.read_at, self.packet_began_at = self._loop_time(), math.inf
+        kind = first >> 4
+        if kind == PUBLISH and first & 0x06 != 0x04:
+            await self._take_publish(first, body)
+        elif kind == PUBACK:
+            self.outbox.acknowledged(int.from_bytes(body[:2], "big"))
+        else:
+            await self._take_other(first, body)
+        return kind != 14
+
+    async def _take_publish(self, first: int, body: bytes) -> None:
+        """A PUBLISH of QoS 0 or 1: to every subscriber's outbox, then PUBACK."""
+        topic_end = 2 + int.from_bytes(body[:2], "big")
+        qos = first >> 1 & 0x03
+        payload_at = topic_end + (2 if qos else 0)
+        if qos == 3 or payload_at > len(body):
+            raise DecodeError("a PUBLISH packet is shorter than its topic, or of QoS 3")
+        topic = body[2:topic_end].decode("utf-8")
+        if not topic or topic[0] == "$" or "+" in topic or "#" in topic or "\0" in topic:
+            raise RejectError(f"{topic!r} cannot be published to; use a topic without wildcards and leading $")
+        payload = memoryview(body)[payload_at:]
+        if self.name is None or self._broker.allows(self.name, "publish to", topic):
+            await self._broker.deliver(topic, payload, qos)
+            if first & 0x01:
+                await self._broker.retain_message(self.session, topic, bytes(payload), qos)
+        if qos and not self.writer.is_closed:
+            self.writer.write(b"\x40\x02" + body[topic_end:payload_at])
+            if self.writer.waiting() > 65536:
+                await self.writer.drain()
+
+    async def _take_other(self, first: int, body: bytes) -> None:
+        """Everything amqtt answers itself; QoS 2 waits for its PUBREL in a task."""
+        header = MQTTFixedHeader(first >> 4, first & 0x0F, len(body))
+        if header.packet_type != PUBLISH and header.packet_type not in _HANDLERS:
+            raise RejectError(f"a connected client cannot send an MQTT packet of type {header.packet_type}")
+        packet = await packet_class(header).from_stream(BufferReader(body), fixed_header=header)
+        if header.packet_type in (SUBSCRIBE, UNSUBSCRIBE) and not packet.payload.topics:
+            raise DecodeError("a SUBSCRIBE or UNSUBSCRIBE packet is shorter than its filters")
+        if header.packet_type != PUBLISH:
+            await getattr(self, _HANDLERS[header.packet_type])(packet)
+        elif len(self._tasks) > self._qos2_max:
+            raise LimitError("QoS 2 messages under way", len(self._tasks), self._qos2_max, "use QoS 1")
+        else:
+            self._spawn(self.handle_publish(packet))

@@ -1,0 +1,95 @@
+"""The process of the embedded MQTT broker: `edgewater mqtt run`, until SIGTERM or SIGINT.
+
+edgewater mqtt run --host 127.0.0.1 --port 0 --run-dir RUN
+edgewater mqtt run --host 0.0.0.0 --port 8883 --identity DIR
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import signal
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+
+from edgewater.errors import SettingsError
+from edgewater.protocol.mqtt_url import MqttAddress
+from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.status_file import StatusFile
+from edgewater.tls.identity import server_context
+from edgewater_server.log_server.open_file_limits import SPARE, raise_limit
+
+from .acl import Access, granted, rules
+from .broker import EmbeddedBroker
+from .settings import MqttSettings
+
+__all__ = ["run"]
+
+_log = logging.getLogger(__name__)
+_STATUS_INTERVAL_S = 0.5
+
+
+def _check(settings: MqttSettings) -> None:
+    """SettingsError for plain text that other machines could read, for a folder without a certificate, and for
+    settings that need one."""
+    if settings.plain_text_port and not settings.passwords:
+        raise SettingsError(
+            "plain_text_port is for devices with a password; start `edgewater up` with --host, or add identity and "
+            "passwords"
+        )
+    if settings.identity:
+        server_context(Path(settings.identity))
+        return
+    if not is_loopback(settings.host):
+        raise SettingsError(
+            f"without identity the broker speaks plain text and takes everybody, so it does not listen on "
+            f"{settings.host}; add --identity DIR (key.pem, certificate.pem, authorities.pem), or listen on 127.0.0.1"
+        )
+    if settings.local_port or settings.grants or settings.passwords or settings.plain_text_port:
+        raise SettingsError(
+            "local_port, grants, passwords and plain_text_port belong to a broker with identity; add it, or leave them "
+            "out"
+        )
+
+
+async def _serve(run_dir: Path | None, settings: MqttSettings, access: Access) -> int:
+    loop = asyncio.get_running_loop()
+    ending = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, ending.set)
+    broker = EmbeddedBroker(settings, access)
+    await broker.start()
+    _log.info("MQTT broker at %s", MqttAddress(settings.host, broker.port, bool(settings.identity)))
+    status = StatusFile(run_dir, "mqtt")
+    while not ending.is_set():
+        status.write(
+            host=settings.host, port=broker.port, local_port=settings.local_port, **broker.counters(),
+            **broker.refusals.fields(),
+        )  # fmt: skip
+        try:
+            async with asyncio.timeout(_STATUS_INTERVAL_S):
+                await ending.wait()
+        except TimeoutError:
+            await broker.follow_identity()
+            broker.follow_passwords()
+    await broker.shutdown()
+    return 0
+
+
+def run(run_dir: Path | None, settings: MqttSettings, mapped: Iterable[str] = ()) -> int:
+    """Serve in the foreground until SIGTERM or SIGINT; status 0. `mapped`: what mappings subscribe to, and may read.
+
+    Raises StopError when the port cannot be had, SettingsError for plain text on an address that others reach.
+    """
+    _check(settings)
+    files = raise_limit() - SPARE
+    if files < settings.connections_max:
+        _log.warning(
+            "the limit on open files allows %d connections; raise it (ulimit -n, LimitNOFILE= of systemd)", files
+        )
+        settings = replace(settings, connections_max=files)
+    access = Access(rules(mapped=mapped, grants=granted(settings.grants)))
+    logging.getLogger("amqtt").setLevel(logging.CRITICAL)
+    logging.getLogger("transitions").setLevel(logging.CRITICAL)
+    return asyncio.run(_serve(run_dir, settings, access))

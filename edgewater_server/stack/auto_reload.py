@@ -1,0 +1,248 @@
+"""Reload function, job and settings files when they are saved while `edgewater up` runs.
+
+A saved version is copied and checked in a process of its own. If it loads, it replaces the copy that the services read.
+It is then on trial until they have run with it: if they fail instead, the previous version is restored.
+
+Guarantees: a service that restarts at any moment reads a version that passed its check, or the one `up` started with.
+Limits: files are polled every LOOK_S, and a check may take CHECK_TIMEOUT_S. Modules that a file imports are not copied.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from edgewater.cli.error_messages import printable
+from edgewater.errors import StopError
+from edgewater.system import last_good_files
+
+from .supervisor import RAN_WELL_S, Supervisor, ends_with_us
+from .watched_files import Version, WatchedFile, write_copies
+
+__all__ = ["SavedFiles"]
+
+LOOK_S = 0.5
+CHECK_TIMEOUT_S = 60.0
+RETRY_S = 5.0
+_MESSAGE = "edgewater: "
+_ADVICE = "; fix the file, then start again"
+_REASON_CHARACTERS_MAX = 1000
+
+
+class SavedFiles:
+    """The watched files of one run of `up`. `report` receives a line for each version that is loaded or rejected."""
+
+    def __init__(self, supervisor: Supervisor, report: Callable[[str], None]) -> None:
+        self._supervisor = supervisor
+        self._report = report
+        self._watchers: list[_Watcher] = []
+        self._look_at_s = 0.0
+
+    def watch(self, file: WatchedFile) -> None:
+        """Copy `file` and watch it from now on. Call this before its services start. Raise StopError on failure."""
+        check_dir = self._supervisor.copies_dir / f".check-{len(self._watchers)}"
+        self._watchers.append(_Watcher(file, self._supervisor, check_dir, self._report))
+
+    def look(self) -> None:
+        """Take the next step with each file that was saved."""
+        now_s = time.monotonic()
+        if now_s >= self._look_at_s:
+            self._look_at_s = now_s + LOOK_S
+            for watcher in self._watchers:
+                was_on_trial = watcher.is_on_trial
+                watcher.poll(now_s)
+                if was_on_trial and not watcher.is_on_trial and not watcher.warning:
+                    for other in self._watchers:
+                        other.retry_after(watcher)
+
+    @property
+    def warnings(self) -> dict[str, str]:
+        """A line for each file whose saved content is not, or not completely, in effect, by the file's path."""
+        return {str(watcher.file.path): watcher.warning for watcher in self._watchers if watcher.warning}
+
+    def close(self) -> None:
+        """Stop the checks in progress."""
+        for watcher in self._watchers:
+            watcher.cancel_check()
+
+
+class _Check:
+    """A process that loads a copy of `version`, so that the bytes it checks are the bytes that will run."""
+
+    def __init__(self, file: WatchedFile, version: Version, folder: Path, now_s: float) -> None:
+        self.version = version
+        self._deadline_s = now_s + CHECK_TIMEOUT_S
+        self._output = folder / "stderr"
+        shutil.rmtree(folder, ignore_errors=True)
+        write_copies(folder, version)
+        with self._output.open("wb") as output:
+            self._process = subprocess.Popen(
+                file.check_command(), env={**os.environ, last_good_files.VARIABLE: str(folder)},
+                stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=output, start_new_session=True,
+                preexec_fn=ends_with_us(),  # noqa: PLW1509 - `up` has no threads
+            )  # fmt: skip
+
+    def error(self, now_s: float) -> str | None:
+        """Return why the version does not load, an empty string if it loads, or None while the check runs."""
+        status = self._process.poll()
+        if status is None:
+            return None if now_s < self._deadline_s else "it does not finish loading"
+        if status == 0:
+            return ""
+        output = self._output.read_text("utf-8", "replace").strip()
+        _, prefix, message = f"\n{output}".rpartition(f"\n{_MESSAGE}")
+        reason = " ".join(message.split()) if prefix else output.rpartition("\n")[2]
+        return reason.removesuffix(_ADVICE) or f"its check ended with status {status}"
+
+    def cancel(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+
+class _Watcher:
+    """Takes each saved version of one file through its check and its trial."""
+
+    def __init__(
+        self, file: WatchedFile, supervisor: Supervisor, check_dir: Path, report: Callable[[str], None]
+    ) -> None:
+        self.file = file
+        self._supervisor = supervisor
+        self._check_dir = check_dir
+        self._report = report
+        self._good = self._running = file.read()
+        file.store_first(self._good)
+        self._paths = [*self._good]
+        self._target = os.path.realpath(file.path)
+        self._stamp: object = None
+        self._is_unread = True
+        self._check: _Check | None = None
+        self._trial_services: list[str] = []
+        self._trial_ends_s = self._retry_at_s = 0.0
+        self._error = self._restart_warning = ""
+
+    @property
+    def warning(self) -> str:
+        if self._error:
+            return f"{self.file.path} cannot be loaded: {self._error}; its last good version is in use"
+        return self._restart_warning and f"{self.file.path} was changed: {self._restart_warning}"
+
+    @property
+    def is_on_trial(self) -> bool:
+        return self._running != self._good
+
+    def retry_after(self, loaded: _Watcher) -> None:
+        """Check a rejected version again: `loaded` may have had a function of the same name, or be imported by it."""
+        if self._error and self.file.services == loaded.file.services:
+            self._is_unread = True
+
+    def poll(self, now_s: float) -> None:
+        if now_s < self._retry_at_s:
+            return
+        try:
+            self._poll_trial(now_s)
+            self._poll_file(now_s)
+            self._poll_check(now_s)
+        except OSError as error:  # A full disk, for example.
+            self.cancel_check()
+            self._is_unread, self._retry_at_s = True, now_s + RETRY_S
+            if (reason := f"it could not be copied and checked, which is retried: {error.strerror}") != self._error:
+                self._reject(reason)
+
+    def cancel_check(self) -> None:
+        if self._check is not None:
+            self._check.cancel()
+            self._check = None
+
+    def _poll_file(self, now_s: float) -> None:
+        if (target := os.path.realpath(self.file.path)) != self._target:
+            self.file.store(self._running)  # A link now leads elsewhere, and copies are also found by that path.
+            self._target = target
+        stamp = _stamp(self._paths)
+        if stamp != self._stamp:
+            self._stamp, self._is_unread = stamp, True  # An editor may still be writing, so the next poll reads it.
+        elif self._is_unread:
+            self._is_unread = False
+            self.cancel_check()
+            self._read(now_s)
+
+    def _read(self, now_s: float) -> None:
+        try:
+            version = self.file.read()
+        except StopError as error:
+            self._error = str(error)
+            self._report(f"{error}; the version before goes on")
+            return
+        if [*version] != self._paths:
+            self._paths = [*version]  # The stamp changes with them, so the file is read again.
+        elif version != self._running:
+            self._check = _Check(self.file, version, self._check_dir, now_s)
+        elif self._error:
+            self._error = ""
+            self._report(f"{self.file.path} was saved, and is again as it runs")
+
+    def _poll_check(self, now_s: float) -> None:
+        if self._check is None or (error := self._check.error(now_s)) is None:
+            return
+        version = self._check.version
+        self.cancel_check()
+        if error:
+            self._reject(error)
+            return
+        self._run(version)
+        self._error = ""
+        services = self._supervisor.services
+        # A service that was failing already says nothing about this version.
+        self._trial_services = [name for name in self.file.services if name in services and not services[name].failure]
+        self._trial_ends_s = time.monotonic() + RAN_WELL_S
+        outcome = f"; {self._restart_warning}" if self._restart_warning else ", and is loaded again"
+        self._report(f"{self.file.path} was saved{outcome}")
+
+    def _poll_trial(self, now_s: float) -> None:
+        if not self.is_on_trial:
+            return
+        services = [self._supervisor.services[name] for name in self._trial_services]
+        failures = [f"{service.name} {service.failure}" for service in services if service.failure]
+        if error := self.file.load_error() or "; ".join(failures):
+            self._run(self._good)
+            self._reject(error)
+            return
+        is_loaded = self.file.is_loaded(self._running)
+        if is_loaded is None:
+            is_loaded = now_s >= self._trial_ends_s and all(map(self._supervisor.has_run_well, self._trial_services))
+        if is_loaded:
+            self._good = self._running
+
+    def _run(self, version: Version) -> None:
+        try:
+            self.file.store(version)
+        except OSError:
+            self.file.store(self._running)  # Some of the copies may have been replaced.
+            raise
+        self._running = version
+        self._restart_warning = _shorten(self.file.restart_warning(version))
+        self.file.reload()
+
+    def _reject(self, reason: str) -> None:
+        self._error = reason = _shorten(reason)
+        self._report(f"{self.file.path} was saved, and cannot be loaded: {reason}; the version before goes on")
+
+
+def _shorten(text: str) -> str:
+    """Remove passwords from `text` and cut it, since it goes into the status file."""
+    return printable(text)[:_REASON_CHARACTERS_MAX]
+
+
+def _stamp(paths: Iterable[Path]) -> list[object]:
+    """Return a value that changes whenever one of the files is written, replaced or deleted."""
+    stamps: list[object] = []
+    for path in paths:
+        stamps.append(path)
+        with contextlib.suppress(OSError):
+            stat = path.stat()
+            stamps.append((stat.st_mtime_ns, stat.st_ctime_ns, stat.st_size, stat.st_ino))
+    return stamps

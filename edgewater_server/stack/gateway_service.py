@@ -1,0 +1,45 @@
+"""The gateway as a part of `edgewater up`. Rows need none of it, so one that cannot run leaves the others alone."""
+
+from __future__ import annotations
+
+import importlib.util
+from collections.abc import Mapping
+from dataclasses import asdict
+
+from edgewater.settings.loading import load
+from edgewater.system.listen_addresses import client_host, host_port
+from edgewater.system.own_command import edgewater_command
+from edgewater_server.gateway.call_rules import read_rules
+from edgewater_server.gateway.settings import PORT, GatewaySettings
+from edgewater_server.stack.configuration import as_environment
+from edgewater_server.stack.stack import Addresses, Stack
+from edgewater_server.stack.supervisor import Service
+from edgewater_server.status.data_directory import any_free_ports, port_taken
+
+__all__ = ["start_gateway"]
+
+
+def start_gateway(stack: Stack, addresses: Addresses, kept: Mapping[str, int]) -> str:
+    """Start it, at the port of the last start where that is free; its URL, nothing where it is not installed."""
+    if importlib.util.find_spec("uvicorn") is None:
+        return ""
+    configuration = stack.configuration
+    settings = load(GatewaySettings, "gateway", file=configuration.file)
+    read_rules(configuration.file)  # a mistake is told here, with its line
+    port = settings.port
+    if not configuration.says("gateway", "port"):
+        port = next((port for port in (kept.get("gateway", PORT), PORT) if not port_taken(settings.host, port)), 0)
+    port = port or any_free_ports(settings.host, 1)
+    preferred = {"mqtt": ",".join([addresses.mqtt_url, *configuration.further_brokers]), "lake": addresses.lake}
+    values = asdict(settings) | {
+        name: value for name, value in preferred.items() if not configuration.says("gateway", name)
+    }
+    command = edgewater_command(
+        "gateway", "--port", str(port), "--name", "gateway", "--run-dir", stack.supervisor.run_dir,
+        *configuration.options("gateway"),
+    )  # fmt: skip
+    # All settings go into the environment: broker URLs can contain passwords, and a restarted gateway must take only
+    # its [[calls]] rules from a file that was saved in the meantime.
+    environment = as_environment("gateway", values)
+    stack.supervisor.start(Service("gateway", command, environment, group="workers", needed=False))
+    return f"{'https' if settings.identity else 'http'}://{host_port(client_host(settings.host), port)}"

@@ -1,0 +1,60 @@
+"""Validate the settings file of a stack.
+
+`up` checks a saved file with `python -m edgewater_server.stack.settings_check FILE`. That is a process of its
+own because the
+check imports the Python files of the user's alarm receivers.
+"""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Any
+
+from edgewater.cli.error_messages import printable
+from edgewater.errors import EdgewaterError
+from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
+from edgewater.settings.loading import load
+from edgewater.settings.sections import declaration
+from edgewater_server.gateway.call_rules import read_rules
+from lake.maintenance.retention_policy import parsed_retention
+
+from .configuration import Configuration
+
+__all__ = ["check_file", "load_sections"]
+
+_SECTIONS = ("mqtt", "log", "bridge", "worker", "agent")
+
+
+def load_sections(file: Path | None) -> dict[str, Any]:
+    """Return the settings of the services that every stack has, by section. Raise SettingsError if one is invalid."""
+    settings = {section: load(declaration(section), section, file=file) for section in _SECTIONS}
+    parsed_retention(settings["worker"].retention)
+    return settings
+
+
+def check_file(file: Path) -> None:
+    """Raise an EdgewaterError for the first error that `up` or one of its services would find in `file`."""
+    configuration = Configuration(file)
+    configuration.check()
+    load_sections(file)
+    for section in ("bridge", "agent", "mapping", "gateway"):
+        load(declaration(section), section, file=file)
+        if urls := configuration.value(section, "mqtt"):
+            parse_mqtt_endpoints(urls, f"[{section}] mqtt")
+    read_rules(file)
+    if configuration.mappings:
+        from stream_jobs.mappings.config import load_mappings
+
+        load_mappings(file)
+    if configuration.alarms:
+        from edgewater_server.alarms.config import Rules
+
+        Rules(file)
+
+
+if __name__ == "__main__":
+    try:
+        check_file(Path(sys.argv[1]))
+    except EdgewaterError as error:
+        sys.exit(f"edgewater: {printable(str(error))}")

@@ -1,0 +1,228 @@
+"""The embedded stack on one machine: MQTT broker, log, bridge and worker, each a process of its own.
+
+    with Stack(Path("data")) as stack:
+        addresses = stack.start()
+        ...
+
+Everything binds to loopback on free ports, unless told otherwise; clients learn them from the status files. Data lies
+in DIR/{log,lake,agent}, status files and logs in DIR/run.
+
+**Delivery**: ending in order (agents, workers, bridge, log and broker) only saves time; any part may be killed at any
+moment.
+**Bounds**: one stack per directory (a lock, held from entering the `with` block on); each start waits at most
+START_TIMEOUT_S.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Self
+
+from edgewater.protocol.mqtt_url import MqttAddress
+from edgewater.system.listen_addresses import client_host, host_port, is_loopback
+from edgewater.system.own_command import edgewater_command
+from edgewater_server.status.data_directory import DirectoryLock, forget_earlier
+from lake.stores.object_store_url import StoreAddress, is_url
+
+from .configuration import Configuration, as_environment
+from .supervisor import FAILURES_MAX, Service, Supervisor
+
+__all__ = ["Addresses", "Configuration", "Stack", "is_loopback"]
+
+START_TIMEOUT_S = 60.0
+_LOOPBACK = "127.0.0.1"
+
+
+@dataclass(frozen=True, slots=True)
+class Addresses:
+    """Where the parts of a running stack are. `mqtt_port` is the one that devices elsewhere use."""
+
+    mqtt_url: str
+    mqtt_port: int
+    bootstrap_servers: str
+    lake: str
+
+
+class Stack:
+    """The four cloud-side processes under one supervisor, and others beside them."""
+
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        commit_interval_s: float = 0.5,
+        partitions: int = 4,
+        configuration: Configuration | None = None,
+        on_event: Callable[[str], None] | None = None,
+        on_check: Callable[[], None] | None = None,
+    ) -> None:
+        """`configuration` is what a person has set, as the lake's place; without it everything is in `directory`."""
+        self.directory = directory
+        self.configuration = configuration or Configuration()
+        self.lake = (configuration and configuration.value("worker", "lake")) or str(directory / "lake")
+        if is_url(self.lake):
+            # The address goes into command lines and the status, so one with keys in it is rejected first.
+            StoreAddress.of(self.lake, os.environ)
+        options: dict[str, Any] = {} if on_event is None else {"on_event": on_event}
+        self.supervisor = Supervisor(directory / "run", on_check=on_check, **options)
+        self.addresses: Addresses | None = None
+        self.lock: DirectoryLock | None = None
+        self._commit_interval_s = commit_interval_s
+        self._partitions = partitions
+        self._told = on_event or (lambda _text: None)
+
+    def __enter__(self) -> Self:
+        self.lock = DirectoryLock(self.directory)
+        try:
+            forget_earlier(self.supervisor.run_dir, self._told)
+            self._remove_copies()
+        except BaseException:
+            self.lock.close()
+            raise
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self.supervisor.end_all()
+        finally:
+            if self.lock is not None:
+                with contextlib.closing(self.lock), contextlib.suppress(OSError):  # The next start tries again.
+                    self._remove_copies()
+
+    def _remove_copies(self) -> None:
+        """Remove the copies of the user's files. They may contain passwords, and must not outlive their run."""
+        with contextlib.suppress(FileNotFoundError):
+            shutil.rmtree(self.supervisor.copies_dir)
+
+    def start(
+        self,
+        *,
+        host: str = _LOOPBACK,
+        mqtt_port: int = 0,
+        mqtt_local_port: int = 0,
+        log_port: int = 0,
+        mqtt_options: Sequence[str] = (),
+        await_worker: bool = True,
+    ) -> Addresses:
+        """Start all four; returns when each is ready. StopError names the one that is not.
+
+        The broker listens at `host`, the log on loopback unless its settings say otherwise; port 0 is any free one. A
+        broker with an identity needs `mqtt_local_port`, by which the stack's own parts reach it without certificates.
+        The worker takes longest: who has more to start does that meanwhile, and waits for it then.
+        """
+        supervisor = self.supervisor
+        self._start(
+            "mqtt", "mqtt", "run", "--host", host, "--port", str(mqtt_port), "--local-port", str(mqtt_local_port),
+            *mqtt_options, *self.configuration.options("mqtt"), group="services",
+        )  # fmt: skip
+        self._start(
+            "log", "log", "run", "--port", str(log_port),
+            *self.configuration.options("log", {"host": _LOOPBACK, "dir": self.directory / "log"}), group="services",
+        )  # fmt: skip
+        mqtt = supervisor.wait_ready("mqtt", START_TIMEOUT_S)
+        log = supervisor.wait_ready("log", START_TIMEOUT_S)
+        mqtt_url = str(MqttAddress(client_host(mqtt["host"]), mqtt["port"]))
+        if mqtt_local_port:
+            mqtt_url = str(MqttAddress(_LOOPBACK, mqtt_local_port))
+        bootstrap = host_port(client_host(log["host"]), log["port"])
+        # A broker or log that is started again must come back where its clients look for it.
+        self._pin_port("mqtt", mqtt["port"])
+        self._pin_port("log", log["port"])
+        self.addresses = Addresses(mqtt_url, mqtt["port"], bootstrap, self.lake)
+        self._start(
+            "bridge", "bridge", "run", "--name", "bridge", "--bootstrap-servers", bootstrap,
+            *self.configuration.options("bridge", {"partitions": self._partitions}),
+            environment=as_environment("bridge", {"mqtt": ",".join([mqtt_url, *self.configuration.further_brokers])}),
+        )  # fmt: skip
+        self._start_worker("worker", ())
+        supervisor.wait_ready("bridge", START_TIMEOUT_S, lambda status: status.get("ready"))
+        if await_worker:
+            supervisor.wait_ready("worker", START_TIMEOUT_S)
+        return self.addresses
+
+    def _start(
+        self,
+        name: str,
+        *arguments: str | Path,
+        environment: Mapping[str, str] | None = None,
+        group: str = "",
+        first_tries: int = FAILURES_MAX,
+    ) -> None:
+        command = edgewater_command(*arguments, "--run-dir", self.supervisor.run_dir)
+        self.supervisor.start(Service(name, command, dict(environment or {}), group=group, first_tries=first_tries))
+
+    def _start_worker(self, name: str, arguments: Sequence[str | Path], first_tries: int = FAILURES_MAX) -> None:
+        addresses = self._started()
+        preferred = {"commit_interval_s": self._commit_interval_s, "session_timeout_s": 3}
+        self._start(
+            name, "worker", "run", *arguments, "--bootstrap-servers", addresses.bootstrap_servers,
+            "--lake", self.lake, "--name", name, *self.configuration.options("worker", preferred),
+            group="workers", first_tries=first_tries,
+        )  # fmt: skip
+
+    def _started(self) -> Addresses:
+        assert self.addresses is not None, "start the stack first"
+        return self.addresses
+
+    def _pin_port(self, name: str, port: int) -> None:
+        service = self.supervisor.services[name]
+        command = list(service.command)
+        command[command.index("--port") + 1] = str(port)
+        service.command = command
+
+    def start_job(self, name: str, file: Path) -> None:
+        """Start a worker of the job in `file` under a name of its own; `wait_ready` says when it works."""
+        self._start_worker(name, ("--job", file), first_tries=1)
+
+    def start_mapping(self, name: str) -> None:
+        """Start the process that takes third-party devices' messages by the mappings of the configuration: from the
+        brokers that these or the section [mapping] name, else from the stack's own."""
+        addresses = self._started()
+        broker = [] if self.configuration.own_broker else ["--mqtt", addresses.mqtt_url]
+        self._start(
+            name, "mapping", "run", "--name", name, "--bootstrap-servers", addresses.bootstrap_servers, *broker,
+            *self.configuration.options("mapping"), first_tries=1,
+        )  # fmt: skip
+
+    def start_alarms(self, name: str) -> None:
+        """Start the process that judges by the alarms of the configuration, and tells who is to know."""
+        self._start(
+            name, "alarms", "run", *self.configuration.options("alarms"), "--dir", self.directory, first_tries=1
+        )
+
+    def start_agent(
+        self,
+        device: str,
+        arguments: Sequence[str | Path] = (),
+        *,
+        drain_timeout_s: float = 30.0,
+        first_tries: int = FAILURES_MAX,
+    ) -> str:
+        """Start an agent of `device` on this machine; the name of its service."""
+        addresses = self._started()
+        name = f"agent-{device}"
+        preferred: dict[str, str | float | Path] = {
+            "mqtt": addresses.mqtt_url, "dir": self.agent_directory(device), "drain_timeout_s": drain_timeout_s
+        }  # fmt: skip
+        if self.configuration.sends_elsewhere:
+            del preferred["mqtt"]
+        drain_timeout_s = float(self.configuration.value("agent", "drain_timeout_s") or drain_timeout_s)
+        command = edgewater_command(
+            "agent", "run", *arguments, "--device", device, "--run-dir", self.supervisor.run_dir,
+            *self.configuration.options("agent", preferred),
+        )  # fmt: skip
+        self.supervisor.start(Service(name, command, end_timeout_s=drain_timeout_s + 10, first_tries=first_tries))
+        self.supervisor.wait_ready(name, START_TIMEOUT_S)
+        return name
+
+    def agent_directory(self, device: str) -> Path:
+        """Where the device's spool is."""
+        return self.directory / "agent" / device

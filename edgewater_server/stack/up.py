@@ -1,0 +1,369 @@
+"""`edgewater up`: the whole stack in the foreground until Ctrl-C, with a person's functions, jobs and mappings.
+
+Steps, in order: lock the directory; start broker, log, bridge and worker, then a worker for each job file, the mapping,
+and the agent; say where everything is; then keep it running, and print what happens: a part that ended and was started
+again, an alarm, a function that fails. Started again on the same directory it goes on where it stopped.
+
+**Delivery**: nothing is kept here but ports and the copies of `saved_files.py`; every part may be killed at any moment,
+this process too (the kernel tells its children to end). **Bounds**: those of `service_supervisor.py`; LOADING_TIMEOUT_S
+for function files; one line an event.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+import signal
+import socket
+import sqlite3
+import sys
+import time
+import types
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, TextIO
+
+from edgewater.errors import EdgewaterError, StopError, quoted
+from edgewater.protocol.mqtt_url import MQTT_PORT
+from edgewater.protocol.names import check_device, device_name
+from edgewater.system.status_file import StatusFile
+from edgewater.text.escaping import escaped_lines
+from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.stack.console_service import line as console_line
+from edgewater_server.stack.console_service import start_console
+from edgewater_server.stack.gateway_service import start_gateway
+from edgewater_server.status.data_directory import any_free_ports, choose_port, port_taken
+from edgewater_server.status.service_logs import log_line
+
+from .auto_reload import SavedFiles
+from .configuration import Configuration
+from .live_alerts import News
+from .remote_devices import Door
+from .settings_check import load_sections
+from .stack import START_TIMEOUT_S, Addresses, Stack, is_loopback
+from .startup_banner import greeting
+from .supervisor import MOMENT_S
+from .up_options import UpOptions, sorted_files, worker_names
+from .watched_files import FunctionFile, JobFile, SettingsFile
+
+__all__ = ["Up", "UpOptions", "worker_names"]
+
+LOADING_TIMEOUT_S = 30.0
+DRAIN_TIMEOUT_S = 2.0
+_STATUS_INTERVAL_S = 1.0
+_PAUSE_S = 0.2
+_INTERRUPTED = 130
+_FAILURE_CHARACTERS_MAX = 500
+_NEEDED = ("amqtt", "kafka", "faust", "pyarrow", "deltalake", "duckdb")
+_INGESTION = ("mqtt", "log", "bridge", "worker")
+"""The services that rows from any device pass through. Once `up` runs, no other service can end it."""
+_USUAL_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
+
+
+def loading_failure(status: Mapping[str, Any]) -> tuple[bool, str]:
+    """(whether every function of the agent runs, what keeps one from being loaded), by the agent's status."""
+    functions = [one for one in status.get("functions") or () if isinstance(one, dict)]
+    for one in functions:
+        if not one.get("version") and one.get("last_error"):
+            return False, f"{one.get('name')}: {one['last_error']}"
+    return bool(functions) and all(one.get("version") for one in functions), ""
+
+
+class Up:
+    """One run of `edgewater up`."""
+
+    def __init__(self, options: UpOptions, out: TextIO | None = None) -> None:
+        """Check what can be checked before anything starts. StopError says what a person has to do."""
+        # Once imported, Faust has no spec to be found by.
+        missing = [name for name in _NEEDED if not sys.modules.get(name) and importlib.util.find_spec(name) is None]
+        if missing:
+            raise StopError(f"`edgewater up` needs {', '.join(missing)}, not installed: pip install 'edgewater[all]'")
+        self.options = options = sorted_files(options)
+        self._out = out or sys.stdout
+        self._configuration = Configuration(options.config)
+        self._not_followed = self._configuration.check()
+        settings = load_sections(options.config)
+        self._mqtt: MqttSettings = settings["mqtt"]
+        self._log_port: int | None = settings["log"].port if self._configuration.says("log", "port") else None
+        self._agent_settings = settings["agent"]
+        self._device = options.device or self._agent_settings.device or device_name(socket.gethostname())
+        self._host = options.host or self._mqtt.host
+        self._door: Door | None = None
+        """Where other machines come in, unless settings name a certificate for the broker."""
+        says_http_host = not options.host and self._configuration.says("agent", "http_host")
+        self._http_host = self._agent_settings.http_host if says_http_host else self._host
+        for host in (self._host, self._http_host):
+            if why := port_taken(host, 0):
+                raise StopError(f"cannot listen at --host {quoted(host)}: {why}; use an address of this machine")
+        check_device(self._device)
+        self._ports: dict[str, int] = {}
+        self._taken: dict[str, str] = {}
+        """`mqtt` or `http` -> who has its usual port."""
+        self._state = "starting"
+        self._failure = ""
+        self._address_error = ""
+        self._status_at_s = 0.0
+        self._news = News(options.directory)
+        self._agent = ""
+        self._console_port = 0
+        self._gateway = ""
+        self._stack = Stack(
+            options.directory, configuration=self._configuration, on_event=self._event, on_check=self._checked
+        )
+        self._saved = SavedFiles(self._stack.supervisor, self._event)
+        self._status = StatusFile(None, "up")
+
+    def run(self) -> int:
+        """Until SIGINT or SIGTERM; the exit status. StopError when a part cannot run."""
+        signal.signal(signal.SIGTERM, _interrupt)
+        # A shell starts background jobs with SIGINT ignored, which children would inherit.
+        signal.signal(signal.SIGINT, _interrupt)
+        started_at_s = time.monotonic()
+        try:
+            with self._stack:
+                self._status = StatusFile(self._stack.supervisor.run_dir, "up")
+                self._checked()
+                addresses = self._start()
+                for service in self._stack.supervisor.services.values():
+                    service.needed = service.name in _INGESTION
+                self._state = "running"
+                self._write_status()
+                self._say(
+                    greeting(
+                        self.options.directory, addresses, self._configuration, seconds=time.monotonic() - started_at_s,
+                        mqtt_host=self._host, http_urls=self._http_urls(), with_agent=bool(self._agent),
+                        taken=self._taken, join="" if self._door is None else self._door.line(),
+                        console=console_line(self._console_port, self.options.directory, self._host),
+                        gateway=self._gateway,
+                    )
+                )  # fmt: skip
+                try:
+                    self._watch()
+                except KeyboardInterrupt:
+                    self._state = "stopping"
+                    self._write_status()
+                    self._say("\nending")
+            self._say("ended")
+        except KeyboardInterrupt:
+            stopped = self._state == "stopping"
+            self._say("ended at once" if stopped else "\ninterrupted before everything was ready; ended")
+            return 0 if stopped else _INTERRUPTED
+        except StopError as error:
+            self._failure = str(error).partition("\n")[0][:_FAILURE_CHARACTERS_MAX]
+            raise
+        finally:
+            self._saved.close()
+            self._state = "stopped"
+            self._write_status()
+        return 0
+
+    # Starting
+
+    def _start(self) -> Addresses:
+        options, stack = self.options, self._stack
+        assert stack.lock is not None, "entered"
+        kept = stack.lock.ports()
+        for line in self._not_followed:
+            self._say(line)
+        for line in self._configuration.unused_files(options.directory):
+            self._event(f"warning: {line}")
+        if options.config is not None:
+            self._saved.watch(SettingsFile(options.config, stack.supervisor))
+        if not is_loopback(self._http_host):
+            self._event(
+                f"warning: listening at {self._http_host}: every machine that reaches it may call functions over HTTP, "
+                "since there is no authentication; MQTT asks for certificates"
+            )
+        if not is_loopback(self._host) and not self._mqtt.identity:
+            own = self._device if options.functions else ""
+            self._door = Door(options.directory, self._host, self._configuration, own)
+        wanted = options.mqtt_port
+        if wanted is None and self._configuration.says("mqtt", "port"):
+            wanted = self._mqtt.port
+        port = self._choose("mqtt", wanted, kept) if self._door is None else 0
+        log_port = self._log_port
+        if log_port is None:
+            log_port = kept.get("log", 0)
+            if log_port and port_taken("127.0.0.1", log_port):
+                log_port = 0
+        local_port = 0
+        if self._mqtt.identity:
+            local_port = self._mqtt.local_port or any_free_ports("127.0.0.1", 1)
+        if self._door is not None:
+            port, local_port = self._door.choose(wanted, kept)
+        self._console_port = start_console(stack, kept, self._host)
+        addresses = stack.start(
+            host=self._host, mqtt_port=port, mqtt_local_port=local_port, log_port=log_port,
+            mqtt_options=() if self._door is None else self._door.broker_options(), await_worker=False,
+        )  # fmt: skip
+        self._ports = {
+            **kept,
+            "mqtt": addresses.mqtt_port if self._door is None else local_port,
+            **({} if self._door is None else self._door.open(stack, addresses.mqtt_port, kept)),
+            "log": int(addresses.bootstrap_servers.rpartition(":")[2]),
+            **({"console": self._console_port} if self._console_port else {}),
+        }
+        self._gateway = start_gateway(stack, addresses, kept)
+        if self._gateway:
+            self._ports["gateway"] = int(self._gateway.rpartition(":")[2])
+        stack.lock.keep_ports(self._ports)
+        self._start_jobs_and_others()
+        if options.functions or self._agent_settings.functions:
+            self._start_agent(self._http_port(kept))
+            if urls := self._http_urls():
+                stack.lock.keep_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
+        stack.supervisor.wait_ready("worker", START_TIMEOUT_S)
+        return addresses
+
+    def _start_jobs_and_others(self) -> None:
+        options, stack = self.options, self._stack
+        if options.jobs or self._configuration.alarms:
+            stack.supervisor.wait_ready("worker", START_TIMEOUT_S)  # it makes the lake
+        names = worker_names(options.jobs)
+        for name, file in zip(names, options.jobs, strict=True):
+            self._saved.watch(JobFile(file, stack.supervisor, [name]))
+            stack.start_job(name, file)
+        names += self._start_by_file(stack)
+        for name in names:
+            if name == "mapping" and self._configuration.maps_from_elsewhere:
+                # A broker that is not ours may be away for a while; `status` says so.
+                stack.supervisor.wait_ready(name, START_TIMEOUT_S)
+            else:
+                stack.supervisor.wait_ready(name, START_TIMEOUT_S, lambda status: status.get("ready", True))
+
+    def _http_port(self, kept: Mapping[str, int]) -> int:
+        """The port of the first function that is served over HTTP; the next ones have the following."""
+        wanted = self.options.http_port
+        if wanted is None and self._configuration.says("agent", "http_port"):
+            wanted = self._agent_settings.http_port
+        return self._choose("http", wanted, kept) or any_free_ports(self._http_host, len(self.options.functions))
+
+    def _start_by_file(self, stack: Stack) -> list[str]:
+        """Start what the settings file alone has; the names of these parts."""
+        names = []
+        if self._configuration.mappings:
+            names.append("mapping")
+            stack.start_mapping("mapping")
+        if self._configuration.alarms:
+            names.append("alarms")
+            stack.start_alarms("alarms")
+        return names
+
+    def _choose(self, what: str, wanted: int | None, kept: Mapping[str, int]) -> int:
+        """The port for `what`, 0 for any free one."""
+        host = self._http_host if what == "http" else self._host
+        found = choose_port(
+            what, wanted=wanted, kept=kept.get(what), usual=_USUAL_PORTS[what],
+            taken=lambda port: port_taken(host, port),
+        )  # fmt: skip
+        if found is None and wanted is None:
+            usual = _USUAL_PORTS[what]
+            self._taken[what] = f"port {usual} is {port_taken(host, usual) or 'free again'}"
+        return found or 0
+
+    def _start_agent(self, http_port: int) -> None:
+        stack = self._stack
+        for file in self.options.functions:
+            self._saved.watch(FunctionFile(file, stack.supervisor, [f"agent-{self._device}"]))
+        self._agent = stack.start_agent(
+            self._device,
+            [*map(str, self.options.functions), "--http-host", self._http_host, "--http-port", str(http_port)],
+            drain_timeout_s=DRAIN_TIMEOUT_S,
+            first_tries=1,
+        )
+        deadline_s = time.monotonic() + LOADING_TIMEOUT_S
+        tell_s = time.monotonic() + MOMENT_S
+        while True:
+            loaded, failure = loading_failure(stack.supervisor.status(self._agent) or {})
+            if failure:
+                raise StopError(f"function file {failure}")
+            if loaded:
+                break
+            if time.monotonic() > tell_s:
+                tell_s = deadline_s
+                self._event("waiting for the functions: a file takes long to load")
+            if time.monotonic() > deadline_s:
+                raise StopError(
+                    f"the functions were not loaded after {LOADING_TIMEOUT_S:g} s; does a file compute at its top "
+                    f"level?{stack.supervisor.last_words(self._agent)}"
+                )
+            if self._agent in stack.supervisor.check():
+                words = stack.supervisor.last_words(self._agent)
+                raise StopError(f"{self._agent} ended before its functions were loaded{words}")
+            time.sleep(0.05)
+        if not self._configuration.sends_elsewhere:
+            # A broker that is not ours may be away for a while; `status` says so.
+            stack.supervisor.wait_ready(self._agent, START_TIMEOUT_S, lambda status: status.get("connected"))
+
+    def _http_urls(self) -> list[str]:
+        if not self._agent:
+            return []
+        status = self._stack.supervisor.status(self._agent) or {}
+        return [str(one["url"]) for one in status.get("functions") or () if isinstance(one, dict) and one.get("url")]
+
+    # Running
+
+    def _watch(self) -> None:
+        while True:
+            self._stack.supervisor.check()
+            self._saved.look()
+            self._follow_address()
+            time.sleep(_PAUSE_S)
+
+    def _follow_address(self) -> None:
+        """Keep the broker's certificate valid for this machine's addresses. A damaged CA must not end `up`."""
+        try:
+            if self._door is not None and self._door.moved():
+                self._event(f"this machine has another address now; on other machines:\n{self._door.line()}")
+        except (EdgewaterError, OSError, sqlite3.Error) as error:
+            if self._address_error != str(error):
+                self._address_error = str(error)
+                self._event(f"warning: the broker's certificate cannot be updated, which is retried: {error}")
+
+    def _checked(self) -> None:
+        """With every look at the parts: say how we are, and pass on what they say."""
+        now_s = time.monotonic()
+        if now_s >= self._status_at_s:
+            self._status_at_s = now_s + _STATUS_INTERVAL_S
+            self._write_status()
+            for line in self._news.new(now_s, troubles=self._state == "running"):
+                self._event(line)
+
+    def _write_status(self) -> None:
+        addresses = self._stack.addresses
+        self._status.write(
+            state=self._state,
+            failure=self._failure,
+            directory=str(self.options.directory.absolute()),
+            lake=self._stack.lake if "://" in self._stack.lake else str(Path(self._stack.lake).absolute()),
+            mqtt_url="" if addresses is None else addresses.mqtt_url,
+            bootstrap_servers="" if addresses is None else addresses.bootstrap_servers,
+            http_urls=self._http_urls(),
+            saved_files=[{"path": path, "warning": warning} for path, warning in self._saved.warnings.items()],
+            services=[
+                {
+                    "name": service.name,
+                    "pid": 0 if service.process is None else service.process.pid,
+                    "restarts": service.restarts,
+                    "failure": service.failure,
+                }
+                for service in self._stack.supervisor.services.values()
+            ],
+        )
+
+    # Saying
+
+    def _say(self, text: str) -> None:
+        # Whoever read it may be gone, or the disk it goes to full: no reason to end the stack.
+        with contextlib.suppress(OSError):
+            print(text, file=self._out, flush=True)
+
+    def _event(self, text: str) -> None:
+        text = escaped_lines(text)
+        self._say(f"{time.strftime('%H:%M:%S')}  {text}")
+        with contextlib.suppress(OSError), self._stack.supervisor.log_path("up").open("a", encoding="utf-8") as log:
+            log.write(log_line(text))
+
+
+def _interrupt(_signal: int, _frame: types.FrameType | None) -> None:
+    raise KeyboardInterrupt

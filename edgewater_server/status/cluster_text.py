@@ -1,0 +1,139 @@
+"""A cluster's document as text for people: problems first, then the quorum, the topics, and who serves what."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from edgewater.text.tables import escaped, table_lines
+from edgewater.text.units import age
+
+__all__ = ["lines"]
+
+CELL_CHARACTERS_MAX = 60
+_RED, _BOLD = "31", "1"
+
+
+def lines(
+    document: Mapping[str, Any], *, verbose: bool = False, colour: bool = False, width: int | None = None, now_s: float
+) -> list[str]:
+    """The text; `now_s` is what ages are counted to."""
+    view = _View(colour, width)
+    view.head(document)
+    view.quorum(document, now_s)
+    view.topics(document["topics"])
+    if verbose:
+        view.partitions(document["topics"])
+    view.shards(document["table"])
+    view.bridges(document["bridges"], verbose)
+    view.workers(document["workers"])
+    return view.lines
+
+
+class _View:
+    def __init__(self, colour: bool, width: int | None) -> None:
+        self.lines: list[str] = []
+        self._colour = colour
+        self._width = width
+
+    def _painted(self, text: str, colour: str) -> str:
+        return f"\x1b[{colour}m{text}\x1b[0m" if self._colour else text
+
+    def _table(self, title: str, names: Sequence[str], rows: Sequence[Sequence[object]], right: str) -> None:
+        """`right` has a letter a column: `l` or `r`."""
+        self.lines += ["", self._painted(title, _BOLD)]
+        cells = [list(names), *([escaped(str(cell)) for cell in row] for row in rows)]
+        text = table_lines(
+            cells, [letter == "r" for letter in right], width=self._width, whole=[letter == "r" for letter in right],
+            cell_width_max=CELL_CHARACTERS_MAX,
+        )  # fmt: skip
+        self.lines += [f"  {line}" for line in text.lines]
+
+    def head(self, document: Mapping[str, Any]) -> None:
+        nodes = document["nodes"]
+        words = f"{len(nodes)} node{'' if len(nodes) == 1 else 's'}: " + ", ".join(node["address"] for node in nodes)
+        self.lines.append(escaped(words) + ("" if document["problems"] else "   all is well"))
+        self.lines += [self._painted(f"problem: {escaped(text)}", _RED) for text in document["problems"]]
+
+    def quorum(self, document: Mapping[str, Any], now_s: float) -> None:
+        quorum = document["quorum"]
+        if quorum is None:
+            self.lines += ["", "no quorum: the embedded log is one node, and replicates nothing"]
+            return
+        leader = quorum["leader"] if quorum["leader"] >= 0 else "none"
+        rows = [
+            (
+                voter["id"],
+                "leader" if voter["id"] == quorum["leader"] else "follower",
+                voter["lag"],
+                _ago(voter["caught_up_at"], now_s),
+                _ago(voter["fetched_at"], now_s),
+            )
+            for voter in quorum["voters"]
+        ]
+        self._table(
+            f"quorum: leader {leader}, epoch {quorum['epoch']}, {quorum['high_watermark']:,} records of metadata",
+            ("voter", "role", "lag", "caught up", "fetched"), rows, "rlrrr",
+        )  # fmt: skip
+
+    def topics(self, topics: Sequence[Mapping[str, Any]]) -> None:
+        if not topics:
+            self.lines += ["", "no topic of Edgewater's; the first bridge makes them"]
+            return
+        rows = [
+            (
+                topic["topic"], topic["partitions"], topic["replicas"], topic["in_sync_min"],
+                " ".join(f"{'none' if node == '-1' else node}:{count}" for node, count in topic["leaders"].items()),
+                len(topic["under_replicated"]), len(topic["unwritable"]), len(topic["offline"]),
+            )
+            for topic in topics
+        ]  # fmt: skip
+        self._table(
+            "topics",
+            ("topic", "partitions", "replicas", "in sync, at least", "leaders node:count", "under-replicated",
+             "no writes", "no leader"),
+            rows, "lrrrlrrr",
+        )  # fmt: skip
+
+    def partitions(self, topics: Sequence[Mapping[str, Any]]) -> None:
+        rows = [
+            (
+                f"{topic['topic']}/{state['partition']}", "none" if state["leader"] < 0 else state["leader"],
+                " ".join(map(str, state["replicas"])), " ".join(map(str, state["in_sync"])),
+            )
+            for topic in topics
+            for state in topic["states"]
+        ]  # fmt: skip
+        self._table("partitions", ("partition", "leader", "replicas", "in sync"), rows, "lrll")
+
+    def shards(self, table: Mapping[str, Any] | None) -> None:
+        if table is not None:
+            rows = list(table["shards"].items())
+            self._table(f"shard table {table['number']}", ("partition", "shards"), rows, "rr")
+
+    def bridges(self, bridges: Mapping[str, Any] | None, verbose: bool) -> None:
+        if bridges is None:
+            self.lines += ["", "no group of bridges: none has joined yet, or each has fixed shards"]
+            return
+        names = ("bridge", "host", "shards", *(("which",) if verbose else ()))
+        rows = [
+            (one["bridge"], one["host"], one["shards"], *((one["shard_ranges"],) if verbose else ()))
+            for one in bridges["members"]
+        ]
+        self._table(f"bridges: {_state(bridges)}", names, rows, "llrl"[: len(names)])
+
+    def workers(self, workers: Sequence[Mapping[str, Any]]) -> None:
+        for group in workers:
+            rows = [
+                (one["worker"], one["host"], " ".join(map(str, one["partitions"])) or "-") for one in group["members"]
+            ]
+            self._table(f"workers of {group['job']}: {_state(group)}", ("worker", "host", "partitions"), rows, "lll")
+
+
+def _state(group: Mapping[str, Any]) -> str:
+    count = len(group["members"])
+    return f"{escaped(group['state']).lower()}, {count} member{'' if count == 1 else 's'}"
+
+
+def _ago(at_s: float | None, now_s: float) -> str:
+    return "-" if at_s is None else f"{age(now_s - at_s)} ago"

@@ -1,0 +1,96 @@
+"""Collect the warnings of all services (see `edgewater.settings.unmatched_names`), and print each once in
+`edgewater up`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields, replace
+from typing import Any
+
+from edgewater.errors import quoted
+from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest
+
+from .raw_values import Observed, as_mappings, as_text, as_texts
+
+__all__ = ["WarningWatch", "collect_warnings"]
+
+DELAY_S = 4.0
+"""A warning is printed when it outlasts the next check, since the first rows with the name may be on their way."""
+_SAVED_FILE = "file"
+"""The kind of warning for a saved file that is not in effect. `saved_files.py` prints these itself."""
+
+
+def collect_warnings(now: Observed) -> list[dict[str, str]]:
+    """Return the warnings of the running services for the status document, each once."""
+    files = {part: file for part, file in now.files.items() if now.alive.get(part) and file.get("state") != "stopped"}
+    jobs = {as_text(file.get("job")) for file in files.values()}
+    declared = {table for file in files.values() for table in as_texts(file.get("declared_tables"))}
+    warnings: dict[tuple[str, str, str], dict[str, str]] = {}
+    for part, file in files.items():
+        for entry in as_mappings(file.get("warnings"))[:WARNINGS_MAX]:
+            warning = UnmatchedName(**{field.name: as_text(entry.get(field.name)) for field in fields(UnmatchedName)})
+            if warning.job and warning.job not in jobs:
+                continue  # The views of a job stay in the lake after the job is removed.
+            if warning.kind == "table" and warning.is_missing:
+                if warning.name in declared:
+                    continue  # A table is created with its first row.
+                warning = replace(warning, nearest=find_nearest(warning.name, [*declared, warning.nearest]))
+            warnings.setdefault(
+                (warning.setting, warning.kind, warning.name),
+                {
+                    "part": part, "setting": warning.setting, "kind": warning.kind, "name": warning.name,
+                    "nearest": warning.nearest, "job": warning.job, "text": str(warning),
+                },
+            )  # fmt: skip
+    saved_files = [
+        {
+            "part": "up", "setting": "", "kind": _SAVED_FILE, "name": as_text(entry.get("path")), "nearest": "",
+            "job": "", "text": as_text(entry.get("warning")),
+        }
+        for entry in as_mappings(files.get("up", {}).get("saved_files"))
+    ]  # fmt: skip
+    return [*saved_files, *warnings.values()]
+
+
+@dataclass(slots=True)
+class _Active:
+    since_s: float
+    is_printed: bool = False
+
+
+class WarningWatch:
+    """Turns successive observations into one line when a warning appears and one when it clears."""
+
+    def __init__(self) -> None:
+        self._active: dict[tuple[str, str, str], _Active] = {}
+
+    def update(self, now: Observed, document: Mapping[str, Any], now_s: float) -> list[str]:
+        """Return the lines to print. `document` is the status document of `now`."""
+        lines = []
+        current = {
+            (entry["setting"], entry["kind"], entry["name"]): entry
+            for entry in document["warnings"]
+            if entry["kind"] != _SAVED_FILE
+        }
+        for key, entry in current.items():
+            active = self._active.setdefault(key, _Active(now_s))
+            if not active.is_printed and now_s >= active.since_s + DELAY_S:
+                active.is_printed = True
+                lines.append(f"warning: {entry['text']}")
+        for key in [key for key in self._active if key not in current]:
+            if not self._active[key].is_printed:
+                del self._active[key]
+            elif _has_every_service_checked(now, document):
+                del self._active[key]
+                lines.append(f"warning cleared: {key[0]}, {key[1]} {quoted(key[2])}")
+        return lines
+
+
+def _has_every_service_checked(now: Observed, document: Mapping[str, Any]) -> bool:
+    """Return False while a service restarts: its warnings, and the tables that it declares, are unknown then."""
+    services = {as_text(service.get("name")) for service in as_mappings(now.files.get("up", {}).get("services"))}
+    return all(
+        process["state"] in ("running", "waiting") and now.files[process["name"]].get("warnings", []) is not None
+        for process in document["processes"]
+        if process["name"] in services
+    )

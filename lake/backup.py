@@ -1,0 +1,280 @@
+"""Copy a lake as it is at one moment into a folder, while other processes write to it, and check the copy.
+
+The transaction log's state names every file that is needed, and none of them changes: a removed file stays for
+`snapshots_kept_s`. The copy has that state as a checkpoint and no records. Transactions that are committed but not yet
+applied are applied in the copy when it is used. Earlier snapshots are not copied.
+
+Guarantees: `lake.json`, which makes a folder a lake, is written last. Limits: a copy that takes longer than
+`snapshots_kept_s` may find a file gone, and raises GoneError.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Container, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from edgewater.errors import RetryError, StopError
+from edgewater.system.durable_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
+from lake.doctor.table_checks import looked_at, table_findings
+from lake.stores import paths as layout
+from lake.stores.storage import DirectoryStorage, Storage
+from lake.tables.delta_log_cleanup import checkpoints_in
+from lake.tables.staging import read_blob
+from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
+from lake.transaction_log.coordinator import Coordinator
+from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.records import Blob, Decision
+
+__all__ = ["CopiedFiles", "EarlierCopy", "GoneError", "Pinned", "find_damage"]
+
+_CHECK_BATCH_ROWS = 8192
+
+
+class GoneError(RetryError):
+    """A file that was to be copied has gone. Pin the lake again and start over."""
+
+
+@dataclass(frozen=True, slots=True)
+class EarlierCopy:
+    """An earlier copy of the same lake, with the checksums that its files had when it was made, if they are known."""
+
+    folder: Path
+    checksums: Mapping[str, Checksum]
+
+
+@dataclass(slots=True)
+class CopiedFiles:
+    """The checksums of a copy's data files by path, and the paths that were written instead of linked."""
+
+    checksums: dict[str, Checksum] = field(default_factory=dict)
+    written: set[str] = field(default_factory=set)
+
+
+@dataclass(frozen=True, slots=True)
+class Pinned:
+    """A lake at one moment: `number` is its last record, `offsets` (job, partition) -> the offset to read next."""
+
+    number: int
+    offsets: Mapping[tuple[str, int], int]
+    _storage: Storage
+    _coordinator: Coordinator
+    _identity: bytes
+    _checkpoint: bytes
+    _files: tuple[str, ...]
+    _states: tuple[str, ...]
+    _versions: Mapping[str, int]
+
+    @classmethod
+    def of(cls, storage: Storage, coordinator: Coordinator) -> Pinned:
+        """The lake as it is now. RetryError."""
+        identity = storage.read(layout.IDENTITY)
+        assert identity is not None, "an open lake has one"
+        return coordinator.view(lambda log_state: _pinned(storage, coordinator, identity, log_state))
+
+    def copy_states(self, target: Path) -> None:
+        """Create `target` and copy the jobs' state files. Call this first: a job deletes them when it moves on."""
+        DirectoryStorage(target).make_folders()
+        for path in self._states:
+            self._copy(path, target)
+
+    def copy_to(self, target: Path, earlier: EarlierCopy | None, warn: Callable[[str], None]) -> CopiedFiles:
+        """Copy everything else. Data files that are intact in `earlier` become hard links to those.
+
+        Call `find_damage` afterwards to check the files that were written.
+
+        Raises:
+            StopError: a data file is damaged both in the lake and in `earlier`.
+        """
+        # The Delta logs come first, because their old versions may be cleaned up while the data files are copied.
+        for table, version in self._versions.items():
+            for path in self._delta_log(table, version):
+                self._copy(path, target)
+        copied = CopiedFiles()
+        for path in self._files:
+            (target / path).parent.mkdir(exist_ok=True)
+            copied.checksums[path], is_linked = self._link_or_copy(path, target, earlier, warn)
+            if not is_linked:
+                copied.written.add(path)
+        for path, content in (layout.checkpoint_path(self.number), self._checkpoint), (layout.IDENTITY, self._identity):
+            with (target / path).open("xb") as file:
+                file.write(content)
+                file.flush()
+                os.fsync(file.fileno())
+        return copied
+
+    def _delta_log(self, table: str, version: int) -> Iterator[str]:
+        """The newest checkpoint of the version or before, and what came since."""
+        folder = f"{layout.table_folder(table)}/_delta_log"
+        names = self._storage.list(folder)
+        first = max((number for number in checkpoints_in(names) if number <= version), default=0)
+        if first:
+            yield f"{folder}/{first:020d}.checkpoint.parquet"
+        yield from (f"{folder}/{number:020d}.json" for number in layout.numbers_in(names) if first <= number <= version)
+
+    def _link_or_copy(
+        self, path: str, target: Path, earlier: EarlierCopy | None, warn: Callable[[str], None]
+    ) -> tuple[Checksum, bool]:
+        """Put a data file into `target`. Return its checksum, and whether it is a link to the earlier copy's file."""
+        expected = earlier.checksums.get(path) if earlier else None
+        if earlier is None or expected is None:
+            self._copy(path, target)
+            checksum = compute_checksum(target / path)
+            # An earlier copy without checksums can still share its file, if that equals the lake's.
+            is_equal = earlier is not None and _has_checksum(earlier.folder / path, checksum)
+            return checksum, earlier is not None and is_equal and _link(earlier.folder / path, target / path)
+        source = self._storage.location(path)
+        is_intact = _has_checksum(earlier.folder / path, expected)
+        if not is_intact:
+            warn(f"{earlier.folder / path} is damaged or missing; copying it from the lake again")
+        elif self._has_changed(path, expected):
+            if self._storage.size(path) is not None or self._is_live(path):
+                warn(f"{source} is damaged or missing; replace it with {target.name}/{path} of the new backup")
+            if _link(earlier.folder / path, target / path):
+                return expected, True
+            copy_file(earlier.folder / path, target / path)
+            return compute_checksum(target / path), False
+        elif _link(earlier.folder / path, target / path):
+            return expected, True
+        self._copy(path, target)
+        if compute_checksum(target / path) != expected:
+            raise StopError(
+                f"{source} is damaged, and so is its copy in {earlier.folder}; replace it with the file of an older "
+                "backup that passes `edgewater backup --verify`"
+            )
+        return expected, False
+
+    def _is_live(self, path: str) -> bool:
+        """Return True if the lake still lists this data file. Maintenance may have replaced it since it was pinned."""
+        _, table, name = path.split("/", 2)
+        return self._coordinator.view(lambda log_state: name in log_state.tables[table].files)
+
+    def _has_changed(self, path: str, expected: Checksum) -> bool:
+        """Return True if the lake's own data file, which must never change, differs from `expected`."""
+        if self._storage.filesystem() is None:
+            return not _has_checksum(Path(self._storage.location(path)), expected)
+        # An object store checks its own content, and downloading every file for each backup would be expensive.
+        return self._storage.size(path) != expected.size
+
+    def _copy(self, path: str, target: Path) -> None:
+        filesystem, location = self._storage.filesystem(), self._storage.location(path)
+        (target / path).parent.mkdir(parents=True, exist_ok=True)
+        try:
+            if filesystem is None:
+                copy_file(Path(location), target / path)
+                return
+            with (
+                filesystem.open_input_stream(location.partition("://")[2]) as source,
+                open(target / path, "xb") as file,
+            ):
+                shutil.copyfileobj(source, file, PIECE_BYTES)
+                file.flush()
+                os.fsync(file.fileno())
+        except FileNotFoundError:
+            raise GoneError(f"{location} is missing") from None
+
+
+def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[str]:
+    """Yield a message for each problem in a copy that `Pinned` has made. Nothing is written.
+
+    The Delta logs, file sizes and state files are compared with the transaction log. Every data file is decoded, or
+    those in `only` if it is given.
+    """
+    storage = DirectoryStorage(folder)
+    number = max(layout.numbers_in(storage.list(layout.CHECKPOINTS)), default=0)
+    try:
+        content = storage.read(layout.checkpoint_path(number))
+        if content is None:
+            raise StopError(f"the checkpoint in {layout.CHECKPOINTS} is missing")
+        state = decode_checkpoint(content, number, Parameters())
+    except StopError as error:
+        yield _without_advice(error)
+        return
+    for blob in _state_blobs(state):
+        try:
+            read_blob(storage, blob)
+        except StopError as error:
+            yield _without_advice(error)
+    yield from (finding.evidence for finding in table_findings(storage, looked_at(state), deep=False))
+    for name, table in sorted(state.tables.items()):
+        for path in (f"{layout.table_folder(name)}/{file}" for file in sorted(table.files)):
+            if (only is None or path in only) and storage.size(path) is not None:
+                try:
+                    _decode(storage.location(path))
+                except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
+                    yield f"{path} cannot be read: {' '.join(str(error).split())}"
+
+
+def _without_advice(error: StopError) -> str:
+    return str(error).partition("; ")[0]
+
+
+def _decode(location: str) -> None:
+    with pq.ParquetFile(location, page_checksum_verification=True) as file:
+        rows = sum(batch.num_rows for batch in file.iter_batches(_CHECK_BATCH_ROWS, use_threads=False))
+        if rows != file.metadata.num_rows:
+            raise pa.ArrowInvalid(f"it has {rows} of {file.metadata.num_rows} rows")
+
+
+def _has_checksum(path: Path, expected: Checksum) -> bool:
+    try:
+        return path.is_file() and path.stat().st_size == expected.size and compute_checksum(path) == expected
+    except OSError:
+        return False  # a file that cannot be read is as bad as a damaged one
+
+
+def _link(source: Path, target: Path) -> bool:
+    """Make `target` a hard link to `source`, replacing it if it exists. Return False if that is not possible."""
+    link = target.with_suffix(".link")
+    try:
+        if source.is_symlink():
+            return False
+        os.link(source, link)
+    except OSError:
+        return False  # another disk, or a file system without hard links
+    os.replace(link, target)
+    return True
+
+
+def _state_blobs(state: LogState) -> Iterator[Blob]:
+    for chain in state.chains.values():
+        blobs = chain.state.base, *chain.state.deltas, chain.outbox.content if chain.outbox else None
+        yield from (blob for blob in blobs if blob is not None)
+
+
+def _pinned(storage: Storage, coordinator: Coordinator, identity: bytes, log_state: LogState) -> Pinned:
+    state = decode_checkpoint(encode_checkpoint(log_state), log_state.number, log_state.parameters)
+    versions = dict(state.published.versions) if state.published else {}
+    # What waits to be applied still needs the files that it removes.
+    waiting = {
+        (name, file.path)
+        for record in state.pending.values()
+        if isinstance(record.body, Decision)
+        for name, change in record.body.changes.items()
+        for file in change.removes
+    }
+    state.removed = {
+        name: kept
+        for name, paths in state.removed.items()
+        if (kept := {path: at for path, at in paths.items() if (name, path) in waiting})
+    }
+    if len(state.publications) > 1:
+        state.forgotten_through = state.publications[-2].through
+        del state.publications[:-1]
+    files = {(name, path) for name, table in state.tables.items() for path in table.files} | waiting
+    return Pinned(
+        state.number,
+        {key: chain.offset for key, chain in state.chains.items() if chain.topic_id},
+        storage,
+        coordinator,
+        identity,
+        encode_checkpoint(state),
+        tuple(f"{layout.table_folder(name)}/{path}" for name, path in sorted(files)),
+        tuple(sorted({blob.path for blob in _state_blobs(state) if blob.path})),
+        versions,
+    )

@@ -1,0 +1,85 @@
+"""`edgewater lake load`: a table of a person's own from a file, to join with what devices send.
+
+**Delivery**: the whole table or nothing. **Bounds**: the file is read into memory, FILE_BYTES_MAX at most.
+"""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+from typing import Any
+
+from edgewater.errors import RejectError, StopError, quoted
+from edgewater.limits import MIB
+from lake.cli.shared_options import add_command, opened
+
+__all__ = ["add_load_command"]
+
+FILE_BYTES_MAX = 512 * MIB
+_DELIMITERS = ",;\t|"
+_EXAMPLES = """\
+  edgewater lake load boilers boilers.csv
+  edgewater lake load boilers boilers.csv --replace
+  edgewater query "SELECT site, avg(value) FROM readings JOIN boilers USING (device) GROUP BY site"
+"""
+_MORE = """\
+The first line names the columns. For measurements with times use `edgewater import`."""
+
+
+def add_load_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    """Add `load`."""
+    told = "make a table of your own from a CSV or Parquet file"
+    parser = add_command(commands, "load", _load, told, _EXAMPLES, _MORE)
+    parser.add_argument("table", metavar="TABLE", help="its name in queries")
+    parser.add_argument("file", type=Path, metavar="FILE", help="CSV, with any delimiter, or .parquet")
+    parser.add_argument("--replace", action="store_true", help="take the place of the table of that name")
+
+
+def _load(arguments: argparse.Namespace) -> None:
+    from lake.tables.schema import KNOWN_TABLES
+
+    name: str = arguments.table
+    rows = _read(arguments.file)
+    with opened(arguments) as here:
+        snapshot = here.snapshot()
+        if name in snapshot.tables:
+            columns = {column.name for column in snapshot.columns(name)}
+            if name in KNOWN_TABLES or {"epoch", "seq"} <= columns:
+                raise RejectError(f"table {name} has what devices sent, which is not replaced; choose another name")
+            if not arguments.replace:
+                raise RejectError(f"there is a table {name} already; add --replace to have this one in its place")
+        with here.transaction() as change:
+            change.overwrite(name, rows)
+    print(f"table {name} has {rows.num_rows:,} rows: {', '.join(rows.column_names)}")
+
+
+def _read(file: Path) -> Any:
+    """The file as an Arrow table. StopError: it cannot be read; RejectError: it is no table."""
+    import pyarrow as pa
+    import pyarrow.csv
+    import pyarrow.parquet
+
+    try:
+        if file.stat().st_size > FILE_BYTES_MAX:
+            raise RejectError(f"{file} is larger than {FILE_BYTES_MAX // MIB:,} MiB; load it in Python, in parts")
+        if file.suffix.lower() == ".parquet":
+            return pyarrow.parquet.read_table(file)
+        with file.open("rb") as opened_file:
+            first = opened_file.readline(64 * 1024).decode("utf-8", "replace")
+        delimiter = max(_DELIMITERS, key=first.count)
+        # Where commas do not part the columns, they stand in numbers.
+        point = "," if delimiter == ";" and _has_commas(file) else "."
+        return pyarrow.csv.read_csv(
+            file,
+            parse_options=pyarrow.csv.ParseOptions(delimiter=delimiter, newlines_in_values=True),
+            convert_options=pyarrow.csv.ConvertOptions(decimal_point=point),
+        )
+    except OSError as error:
+        raise StopError(f"cannot read {file}: {error.strerror or error}; check the path") from None
+    except (pa.ArrowException, ValueError) as error:
+        raise RejectError(f"{quoted(str(file))} is no table: {error}; save it as CSV with UTF-8") from None
+
+
+def _has_commas(file: Path) -> bool:
+    with file.open("rb") as opened_file:
+        return b"," in opened_file.read(MIB)

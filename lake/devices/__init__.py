@@ -1,0 +1,1 @@
+"""What the lake knows about devices: the registry, last contact and completeness."""

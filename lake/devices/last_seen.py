@@ -1,0 +1,92 @@
+"""Which devices a lake has rows of: when the last one was measured, how many, and of what.
+
+**Delivery**: reads one snapshot, changes nothing. **Bounds**: the newest files with about ROWS_READ_MAX rows together,
+of `readings_1m` (never of all readings), `readings_text` and TABLES_READ_MAX tables of other streams.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from edgewater.limits import TIME_US_MAX, TIME_US_MIN
+from lake.query.engine import Limits, run
+from lake.query.errors import QueryTooLargeError
+from lake.query.per_file_cache import by_file
+from lake.query.raw_rows import stored_as
+from lake.snapshot import Snapshot, sort_newest_first
+from lake.tables.schema import KNOWN_TABLES
+from lake.tables.sql_quoting import literal
+
+__all__ = ["SeenDevice", "seen_devices"]
+
+ROWS_READ_MAX = 10_000_000
+TABLES_READ_MAX = 20
+_LIMITS = Limits(None, 500_000_000)
+_READINGS = (("readings_1m", "last_ts", "sum(count)"), ("readings_text", "ts", "count(*)"))
+
+
+@dataclass(slots=True)
+class SeenDevice:
+    """What the lake has of a device; `readings` are names of readings, and of the tables of other streams."""
+
+    device: str
+    last_at: float | None = None
+    """Seconds since 1970: making datetimes would take longer than the query."""
+    rows: int = 0
+    readings: list[str] = field(default_factory=list)
+
+
+def seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], datetime | None]:
+    """The devices by name; and from when on their rows were read, None where all were."""
+    found: dict[str, SeenDevice] = {}
+    since: datetime | None = None
+    room = ROWS_READ_MAX
+    own = [name for name in snapshot.tables if name not in KNOWN_TABLES and _has_device(snapshot, name)]
+    wanted = [(*each, "name") for each in _READINGS] + [(name, "ts", "count(*)", "") for name in own[:TABLES_READ_MAX]]
+    for table, time, count, name in wanted:
+        if table not in snapshot.tables:
+            continue
+        files, before = _newest(snapshot.file_list(table), time, room)
+        room -= pc.sum(files["num_records"]).as_py() or 0
+        since = max(filter(None, (since, before)), default=None)
+        relation = snapshot.stored(table, files)
+        newest = f"max({time}) FILTER (epoch_us({time}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX})"
+        columns = f"device, {name or literal(table)} AS name, epoch({newest}) AS last, ({count})::BIGINT AS rows"
+        try:
+            rows = by_file(relation, snapshot.files(table), columns, "true", (), _LIMITS)
+        except QueryTooLargeError:
+            rows = run([relation], f"SELECT {columns} FROM {stored_as(relation)} GROUP BY ALL").arrow()  # noqa: S608
+        merged = rows.group_by(["device", "name"]).aggregate([("last", "max"), ("rows", "sum")])
+        merged = merged.sort_by([("device", "ascending"), ("name", "ascending")])
+        for device, reading, last, added in zip(*(column.to_pylist() for column in merged.columns), strict=True):
+            if (one := found.get(device or "")) is None:
+                found[device or ""] = SeenDevice(device or "", last, added, [reading or ""])
+                continue
+            one.last_at = max(filter(None, (one.last_at, last)), default=None)
+            one.rows += added
+            one.readings.append(reading or "")
+    return found, since
+
+
+def _has_device(snapshot: Snapshot, table: str) -> bool:
+    """Whether it has a stream as it came."""
+    return {"ts", "device", "received_at", "unset_clock"} <= {column.name for column in snapshot.columns(table)}
+
+
+def _newest(files: pa.Table, column: str, rows: int) -> tuple[pa.Table, datetime | None]:
+    """The files with the newest rows, `rows` of them or one file; and before when the others end."""
+    high = f"max.{column}"
+    if high not in files.column_names or (pc.sum(files["num_records"]).as_py() or 0) <= rows:
+        return files, None
+    ordered = sort_newest_first(files, column)
+    count, room = 0, rows
+    for records in ordered["num_records"].to_pylist():
+        room -= records or 0
+        if room < 0 and count:
+            break
+        count += 1
+    return ordered.slice(0, count), ordered[high][count].as_py() if count < files.num_rows else None

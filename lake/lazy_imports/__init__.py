@@ -1,0 +1,1 @@
+"""Defer the imports of large libraries, so that commands start quickly."""

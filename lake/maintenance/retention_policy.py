@@ -1,0 +1,87 @@
+"""How long a table's rows are kept: ages in settings, and which files an age concerns.
+
+    readings=30d,readings_1m=2y        s, min, h, d, w or y (365 days) behind a whole number
+
+A row's age is by the table's time column: `ts` if it has one, else its first timestamp column. Rows without a time are
+kept. A device whose clock was not set gives rows a `ts` of 1970, and marks them in `unset_clock`: their age is by
+`received_at`, so that there is time to correct them.
+
+**Bounds**: ages from an hour to 1000 years.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from edgewater.errors import SettingsError, quoted
+from edgewater.protocol.streams import UNSET_CLOCK
+from lake.maintenance.compaction_plan import FileFacts
+from lake.transaction_log.records import Column
+
+__all__ = ["AGE_S_MIN", "RECEIVED_AT", "Expiring", "expiring", "has_marks", "parsed_retention", "time_column"]
+
+RECEIVED_AT = "received_at"
+
+_UNITS_S = {"s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 31_536_000}
+_AGE = re.compile(r"([a-z][a-z0-9_]*) *= *(\d{1,12})(s|min|h|d|w|y)")
+AGE_S_MIN = 3600
+_AGE_S_MAX = 1000 * _UNITS_S["y"]
+
+
+@dataclass(frozen=True, slots=True)
+class Expiring:
+    """Files all of whose rows are too old, and files that may have some such rows."""
+
+    whole: tuple[FileFacts, ...]
+    border: tuple[FileFacts, ...]
+
+
+def parsed_retention(text: str) -> dict[str, int]:
+    """Table name -> seconds. SettingsError: it cannot be understood."""
+    ages: dict[str, int] = {}
+    for part in filter(None, (part.strip() for part in text.split(","))):
+        match = _AGE.fullmatch(part)
+        if match is None or match[1] in ages:
+            raise SettingsError(
+                f"retention {quoted(part)} is not TABLE=AGE, or its table is there twice; "
+                "write it like readings=30d,readings_1m=2y (s, min, h, d, w, y)"
+            )
+        age_s = int(match[2]) * _UNITS_S[match[3]]
+        if not AGE_S_MIN <= age_s <= _AGE_S_MAX:
+            raise SettingsError(f"retention {quoted(part)} is {age_s} s; give an age from {AGE_S_MIN} s to 1000y")
+        ages[match[1]] = age_s
+    return ages
+
+
+def time_column(columns: Iterable[Column]) -> str | None:
+    """The column that a row's age is by; None when the table has none. Of a mergeable table only a key says it."""
+    columns = list(columns)
+    mergeable = any(column.fold for column in columns)
+    names = [
+        column.name
+        for column in columns
+        if column.type == "timestamp" and (column.fold == "key" if mergeable else not column.fold)
+    ]
+    return "ts" if "ts" in names else names[0] if names else None
+
+
+def has_marks(columns: Iterable[Column]) -> bool:
+    """Whether a row of these columns may say that its `ts` is of a clock that was not set."""
+    columns = list(columns)
+    types = {column.name: column.type for column in columns}
+    known = types.get(UNSET_CLOCK) == "string" and types.get(RECEIVED_AT) == "timestamp"
+    return known and time_column(columns) == "ts"
+
+
+def expiring(files: Iterable[FileFacts], cutoff_us: int) -> Expiring:
+    """Which of `files` have rows before `cutoff_us`, or may have: where a bound is not known, the rows must be looked
+    at."""
+    whole, border = [], []
+    for file in files:
+        if file.high_us is not None and file.high_us < cutoff_us and not file.nulls:
+            whole.append(file)
+        elif (file.low_us is None or file.low_us < cutoff_us) and file.nulls < file.rows:
+            border.append(file)
+    return Expiring(tuple(whole), tuple(border))

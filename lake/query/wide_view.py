@@ -1,0 +1,72 @@
+"""The view `wide`: a row for each device and time, and a column for each reading's name.
+
+    device, ts, temperature, state, mode ...
+
+Its columns come from the data (see `distinct_values`). Where a name was given twice at one time, the later value
+counts. A name that is there as number and as text has two columns, `state` and `state_text`; one that would be a column
+twice (`ts`, or `Temp` beside `temp`) gets a number: `ts_2`.
+
+**Bounds**: NAMES_MAX names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from edgewater import limits
+from edgewater.errors import LimitError
+from lake.tables.sql_quoting import identifier, literal
+
+__all__ = ["NAMES_MAX", "WideColumn", "wide_columns", "wide_sql"]
+
+NAMES_MAX = 1000
+_PLACE = f'(epoch::HUGEINT * {1 << 64} + seq::HUGEINT * {limits.BATCH_ROWS_MAX} + "row")'
+"""The order of a device's rows, by epoch, batch and row, as one number: DuckDB compares structs slowly."""
+
+
+class WideColumn(NamedTuple):
+    """A column of the view, and the reading that it shows."""
+
+    name: str
+    reading: str
+    is_text: bool
+
+
+def wide_columns(numbers: Sequence[str], texts: Sequence[str]) -> list[WideColumn]:
+    """A column for each name of `numbers` (in `readings`) and `texts` (in `readings_text`). LimitError."""
+    both = {*numbers} & {*texts}
+    readings = [WideColumn(name, name, False) for name in numbers]
+    readings += [WideColumn(f"{name}_text" if name in both else name, name, True) for name in texts]
+    if len(readings) > NAMES_MAX:
+        raise LimitError(
+            "readings' names, for the columns of wide,", len(readings), NAMES_MAX,
+            "name those you want: SELECT ts, name, value FROM readings WHERE name IN ('...', '...')",
+        )  # fmt: skip
+    taken, found = {"device", "ts"}, []
+    all_names = {column.name.lower() for column in readings}
+    for column in sorted(readings):
+        name, number = column.name.replace("\0", ""), 2
+        while name.lower() in taken or (number > 2 and name.lower() in all_names):
+            name, number = f"{column.name}_{number}", number + 1
+        taken.add(name.lower())
+        found.append(column._replace(name=name))
+    return found
+
+
+def wide_sql(columns: Sequence[WideColumn]) -> str:
+    """The SELECT behind the view, over `readings` and, where there are texts, `readings_text`."""
+    rows = f"SELECT device, ts, {_PLACE} AS place, name, value, NULL::VARCHAR AS text FROM readings"  # noqa: S608
+    if any(column.is_text for column in columns):
+        rows += f" UNION ALL SELECT device, ts, {_PLACE}, name, NULL, value FROM readings_text"  # noqa: S608
+    selected = "".join(
+        f", arg_max({'text' if column.is_text else 'value'}, place) "
+        f"FILTER (name = {_constant(column.reading)}) AS {identifier(column.name)}"
+        for column in columns
+    )
+    return f"SELECT device, ts{selected} FROM ({rows}) GROUP BY device, ts"  # noqa: S608 - names are quoted
+
+
+def _constant(name: str) -> str:
+    # A device may send any name, and SQL ends at a NUL character.
+    return literal(name).replace("\0", "' || chr(0) || '")

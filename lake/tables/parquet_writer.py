@@ -1,0 +1,261 @@
+"""Arrow tables to Parquet files in a table's folder, with the per-file statistics that readers skip files by.
+
+Encodings by measurement: zstd level 1, delta encoding for timestamps and integers, dictionaries for strings and for
+floats that repeat (rounded readings: 1.5 bytes instead of 2.8; for floats that do not, a dictionary costs twice the
+time).
+
+**Delivery**: a file that is written but not synced may vanish or be cut short by power loss; `Storage.sync_files`
+comes before the decision that names it. A file that no decision names is an orphan. **Bounds**: statistics leave out
+strings over `STATISTIC_CHARACTERS_MAX`, and floats where a NaN or an infinity is among the values (see `data_skipping`
+for what follows). A file with a time outside the years 1 to 9999 has no bounds for any column. Parquet's own statistics
+leave NaN out, and readers take them for bounds of all values: so floats have them only in a file that is known to hold
+no NaN before it is written."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+import pyarrow as pa
+
+import lake.lazy_imports.pyarrow_compute as pc
+from edgewater.limits import MIB
+from lake.stores import paths
+from lake.stores.storage import Storage, retry_of
+from lake.tables.schema import FOLD
+from lake.transaction_log.records import File
+
+if TYPE_CHECKING:
+    import pyarrow.parquet as pq
+
+__all__ = ["EXACT_DICTIONARIES", "ROW_GROUP_ROWS", "STATISTIC_CHARACTERS_MAX", "write_file", "write_parts"]
+
+ROW_GROUP_ROWS = 262_144
+PARTIAL_GROUP_ROWS = 65_536
+"""Of partial rows, which are mostly asked for one device: its rows are found with 0.6 of the CPU, and files are 4 %
+larger. Questions for all rows of other tables would take longer."""
+STATISTIC_CHARACTERS_MAX = 256
+EXACT_DICTIONARIES = "edgewater.exact_dictionaries"
+"""A key in a file's footer. Its value is a JSON list of the text columns whose dictionaries Parquet built from the
+rows. An Arrow dictionary is written as it is instead: with its unused entries, and without those of later chunks."""
+
+_SAMPLE_ROWS = 8192
+_BUFFERED_BYTES = 4 * MIB
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_DAY_US = 86_400_000_000
+_YEAR_1_US = -62_135_596_800_000_000
+_YEAR_9999_US = 253_402_300_799_999_999
+
+
+def _value_type(type: pa.DataType) -> pa.DataType:
+    return type.value_type if pa.types.is_dictionary(type) else type
+
+
+def _is_time(kind: pa.DataType) -> bool:
+    return bool(pa.types.is_timestamp(kind) or pa.types.is_date(kind))
+
+
+def _counts(kind: pa.DataType) -> bool:
+    return bool(pa.types.is_integer(kind)) or _is_time(kind)
+
+
+def _repeats(column: pa.ChunkedArray) -> bool:
+    """Whether a dictionary pays: for strings it nearly always does, for floats where a sample repeats itself."""
+    if pa.types.is_boolean(column.type):
+        return False
+    if not pa.types.is_floating(column.type):
+        return True
+    sample = column.slice(0, _SAMPLE_ROWS)
+    return bool(pc.count_distinct(sample).as_py() * 2 <= len(sample))
+
+
+def write_file(storage: Storage, rows: pa.Table, table: str, staging: str, index: int) -> File:
+    """Write `rows` (fitted to the table's schema) as file `index` of `staging`; not synced. RetryError from storage."""
+    if rows.nbytes > _BUFFERED_BYTES:
+        return write_parts(storage, rows.schema, [rows], table, staging, index, is_whole=True)
+    # A Parquet file is written in many small pieces, and each would go through Python.
+    buffer = pa.BufferOutputStream()
+    statistics = _write(buffer, rows.schema, [rows], is_whole=True)
+    content = buffer.getvalue()
+    path = paths.data_path(table, staging, index)
+    try:
+        with storage.open_output(path) as output:
+            output.write(content)
+    except OSError as error:
+        raise retry_of(error, f"writing {path}") from error
+    return File(path.rpartition("/")[2], content.size, statistics)
+
+
+def write_parts(
+    storage: Storage,
+    schema: pa.Schema,
+    parts: Iterable[pa.Table],
+    table: str,
+    staging: str,
+    index: int,
+    *,
+    is_whole: bool = False,
+) -> File:
+    """As `write_file`, the rows in parts of at least `ROW_GROUP_ROWS` but the last, one of them in memory at a time;
+    `is_whole`: there is one part.
+
+    RetryError: the disk."""
+    path = paths.data_path(table, staging, index)
+    try:
+        with storage.open_output(path) as output:
+            statistics = _write(output, schema, parts, is_whole=is_whole)
+            size = output.tell()
+    except OSError as error:
+        raise retry_of(error, f"writing {path}") from error
+    return File(path.rpartition("/")[2], size, statistics)
+
+
+def _write(
+    output: BinaryIO | pa.BufferOutputStream, schema: pa.Schema, parts: Iterable[pa.Table], *, is_whole: bool
+) -> dict[str, Any]:
+    """Write the Parquet file to `output`; its statistics."""
+    import pyarrow.parquet as pq  # what only reads a lake has no need of it
+
+    collected: list[Any] = []
+    parts = iter(parts)
+    first = next(parts, schema.empty_table())
+    folds = any(FOLD in (field.metadata or {}) for field in schema)
+    group_rows = min(PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS) if folds else ROW_GROUP_ROWS
+    seen = _Seen(schema)
+    seen.add(first)
+    with pq.ParquetWriter(
+        output,
+        schema,
+        compression="zstd",
+        compression_level=1,
+        store_schema=False,
+        metadata_collector=collected,
+        write_statistics=seen.bounded(is_whole=is_whole),
+        **_encodings(first),
+    ) as writer:
+        _write_part(writer, first, group_rows)
+        for part in parts:
+            seen.add(part)
+            _write_part(writer, part, group_rows)
+        exact = [field.name for field in schema if pa.types.is_string(field.type)]
+        writer.add_key_value_metadata({EXACT_DICTIONARIES: json.dumps(exact)})
+    return seen.statistics(collected[0])
+
+
+def _write_part(writer: pq.ParquetWriter, part: pa.Table, group_rows: int) -> None:
+    # Equal groups, so that a few rows more than one are no second group of a few rows.
+    groups = max(1, round(part.num_rows / group_rows))
+    writer.write_table(part, row_group_size=max(1, math.ceil(part.num_rows / groups)))
+
+
+def _encodings(rows: pa.Table) -> dict[str, Any]:
+    types = {field.name: _value_type(field.type) for field in rows.schema}
+    delta = {name: "DELTA_BINARY_PACKED" for name, kind in types.items() if _counts(kind)}
+    dictionaries = [name for name in types if name not in delta and _repeats(rows.column(name))]
+    return {"use_dictionary": dictionaries, "column_encoding": delta}
+
+
+class _Seen:
+    """What per-file statistics need beside the row groups' own: counts, and the bounds of floats."""
+
+    def __init__(self, schema: pa.Schema) -> None:
+        self._schema = schema
+        self._rows = 0
+        self._nulls = [0] * len(schema)
+        self._floats: dict[int, _FloatBounds] = {
+            index: _FloatBounds() for index, field in enumerate(schema) if pa.types.is_floating(_value_type(field.type))
+        }
+
+    def add(self, part: pa.Table) -> None:
+        self._rows += part.num_rows
+        for index, column in enumerate(part.columns):
+            self._nulls[index] += column.null_count
+            if index in self._floats:
+                self._floats[index].add(column)
+
+    def bounded(self, *, is_whole: bool) -> list[str]:
+        """The columns that Parquet's statistics are written of, when what was added is all (`is_whole`) or not."""
+        floats = self._floats
+        return [
+            field.name
+            for index, field in enumerate(self._schema)
+            if index not in floats or (is_whole and floats[index].is_ordered)
+        ]
+
+    def statistics(self, metadata: Any) -> dict[str, Any]:
+        """Per-file statistics in the shape of the Delta protocol."""
+        lowest: dict[str, Any] = {}
+        highest: dict[str, Any] = {}
+        nulls = dict(zip(self._schema.names, self._nulls, strict=True))
+        for index, field in enumerate(self._schema):
+            if index in self._floats:
+                low, high = self._floats[index].bounds()
+            else:
+                groups = (metadata.row_group(group) for group in range(metadata.num_row_groups))
+                low, high = _bounds([group.column(index).statistics for group in groups], _value_type(field.type))
+            if _is_time(_value_type(field.type)) and None in (low, high) and self._nulls[index] < self._rows:
+                # With bounds for the other columns, this one file would end skipping by time for the whole table.
+                return {"numRecords": self._rows, "nullCount": nulls}
+            if low is not None:
+                lowest[field.name] = low
+            if high is not None:
+                highest[field.name] = high
+        return {"numRecords": self._rows, "minValues": lowest, "maxValues": highest, "nullCount": nulls}
+
+
+class _FloatBounds:
+    """The lowest and highest of a float column's values, as long as they have an order that every reader shares."""
+
+    def __init__(self) -> None:
+        self.is_ordered = True
+        self._low = math.inf
+        self._high = -math.inf
+
+    def add(self, column: pa.ChunkedArray) -> None:
+        if not self.is_ordered:
+            return
+        if pa.types.is_dictionary(column.type):
+            column = column.cast(column.type.value_type)
+        self.is_ordered = bool(pc.all(pc.is_finite(column), min_count=0).as_py())
+        ends = pc.min_max(column).as_py()
+        if ends["min"] is not None:
+            self._low, self._high = min(self._low, ends["min"]), max(self._high, ends["max"])
+
+    def bounds(self) -> tuple[float, float] | tuple[None, None]:
+        """None for both where there are none."""
+        return (self._low, self._high) if self.is_ordered and self._low <= self._high else (None, None)
+
+
+def _bounds(groups: list[Any], kind: pa.DataType) -> tuple[Any, Any]:
+    """The lowest and highest value by the row groups' statistics, each None where it is not known."""
+    ranged = [group for group in groups if group is not None and group.has_min_max]
+    # A group without bounds has nulls alone, or a text over 4096 bytes: then any value may be in it.
+    unbounded = any(group is None or (group.num_values and not group.has_min_max) for group in groups)
+    if not ranged or unbounded:
+        return None, None
+    low, high = min(_raw(group.min_raw) for group in ranged), max(_raw(group.max_raw) for group in ranged)
+    return _statistic(low, kind), _statistic(high, kind)
+
+
+def _raw(value: Any) -> Any:
+    return value.encode() if isinstance(value, str) else value
+
+
+def _statistic(value: Any, type: pa.DataType) -> Any:
+    """A bound as JSON, None when it is better left out."""
+    if pa.types.is_timestamp(type):
+        if not _YEAR_1_US <= value <= _YEAR_9999_US:
+            return None
+        return (_EPOCH + timedelta(microseconds=value)).strftime("%Y-%m-%dT%H:%M:%S.%fZ").rjust(27, "0")
+    if pa.types.is_date(type):
+        is_in_range = _YEAR_1_US <= value * _DAY_US <= _YEAR_9999_US
+        return (_EPOCH + timedelta(days=value)).date().isoformat() if is_in_range else None
+    if pa.types.is_string(type):
+        text = value.decode()
+        return text if len(text) <= STATISTIC_CHARACTERS_MAX else None
+    if pa.types.is_integer(type):
+        return int(value)
+    return None

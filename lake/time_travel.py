@@ -1,0 +1,116 @@
+"""Which snapshot is meant: by a transaction's number, by a time, or by how long ago.
+
+**Bounds**: snapshots that the log's state has, of the last `snapshots_kept_s`.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta
+
+from edgewater.errors import RejectError, RetryError, quoted
+from lake.snapshot import TableAt, moment
+from lake.transaction_log.log_state import LogState, Published
+
+__all__ = ["parsed_at", "pinned", "time_text"]
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_AGO = re.compile(r"(\d{1,9}(?:\.\d{1,6})?)\s*(s|sec|second|min|minute|h|hour|d|day)s?\s+ago", re.IGNORECASE)
+_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+
+def parsed_at(text: str, now_us: int) -> int | datetime:
+    """A transaction's number, or a time: ISO 8601 with a time zone, or like `10 minutes ago` before `now_us`.
+
+    RejectError: it is none of these."""
+    text = text.strip()
+    if text.isdecimal():
+        return int(text)
+    if match := _AGO.fullmatch(text):
+        seconds = float(match[1]) * _SECONDS[match[2][0].lower()]
+        try:
+            return _EPOCH + timedelta(microseconds=now_us) - timedelta(seconds=seconds)
+        except OverflowError:
+            raise RejectError(f"{quoted(text)} is too long ago; there was no snapshot then") from None
+    try:
+        return moment(text)
+    except RejectError as error:
+        if "time zone" in str(error):
+            raise
+        raise RejectError(
+            f"{quoted(text)} is no transaction and no time; write a number, a time like 2026-01-01T00:00Z, or "
+            '"10 minutes ago" (seconds, minutes, hours, days)'
+        ) from None
+
+
+def time_text(at_us: int) -> str:
+    """A record's time for people, in UTC."""
+    try:
+        return (_EPOCH + timedelta(microseconds=at_us)).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3] + "Z"
+    except OverflowError:
+        return f"{at_us} us"
+
+
+def pinned(log_state: LogState, at: int | datetime | None, now_us: int) -> tuple[int, dict[str, TableAt]]:
+    """The last transaction of the snapshot that `at` means (None: the newest), and its tables.
+
+    RejectError: there is no such snapshot (any more). RetryError: it is not published yet."""
+    if at is None:
+        published = log_state.published
+    else:
+        published = _at_time(log_state, moment(at), now_us) if isinstance(at, datetime) else _at_number(log_state, at)
+    if published is None:
+        return 0, {}
+    files = log_state.published_files() if published is log_state.published else {}
+    return published.through, {
+        name: TableAt(
+            version,
+            log_state.tables[name].schema,
+            log_state.tables[name].schema_number > log_state.tables[name].created,
+            files.get(name),
+        )
+        for name, version in sorted(published.versions.items())
+    }
+
+
+def _at_number(log_state: LogState, at: int) -> Published:
+    """The first snapshot at or after transaction `at`."""
+    if at < 1:
+        raise RejectError(f"transactions are numbered from 1, there is no {at}")
+    if at <= log_state.forgotten_through:
+        raise RejectError(
+            f"the snapshot at transaction {at} is not kept any more: those up to {log_state.forgotten_through} are "
+            f"older than {log_state.parameters.snapshots_kept_s} s; {_kept(log_state)}"
+        )
+    found = next((published for published in log_state.publications if published.through >= at), None)
+    if found is not None:
+        return found
+    if at > log_state.number:
+        raise RejectError(f"transaction {quoted(at)} does not exist, the last is {log_state.number}")
+    raise RetryError(f"transaction {at} is not published yet, the last published one is {log_state.published_through}")
+
+
+def _at_time(log_state: LogState, at: datetime, now_us: int) -> Published:
+    """The last snapshot that was published at `at` or before, by the clocks of those who published."""
+    at_us = (at - _EPOCH) // timedelta(microseconds=1)
+    if at_us > now_us:
+        raise RejectError(f"{time_text(at_us)} is in the future, it is {time_text(now_us)}; {_kept(log_state)}")
+    found = next((each for each in reversed(log_state.publications) if each.at_us <= at_us), None)
+    if found is not None:
+        return found
+    if log_state.forgotten_through:
+        raise RejectError(
+            f"the snapshot at {time_text(at_us)} is not kept any more: those older than "
+            f"{log_state.parameters.snapshots_kept_s} s are forgotten; {_kept(log_state)}"
+        )
+    raise RejectError(f"there was no snapshot yet at {time_text(at_us)}; {_kept(log_state)}")
+
+
+def _kept(log_state: LogState) -> str:
+    if not log_state.publications:
+        return "nothing is published yet"
+    first, last = log_state.publications[0], log_state.publications[-1]
+    return (
+        f"kept are those from transaction {first.through} ({time_text(first.at_us)}) "
+        f"to {last.through} ({time_text(last.at_us)})"
+    )

@@ -1,0 +1,136 @@
+"""Connections to the log, as bridge and mapping make them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Protocol
+
+from edgewater.protocol.shard_tables import Table
+from stream_jobs.kafka_client import LogClient, LogProducer, LogRecord, Producer
+
+from .settings import BridgeSettings
+
+__all__ = ["Client", "Connection", "LogConnections", "Reached", "client_of", "producer_of"]
+
+Connection = tuple[int, int]
+"""Number of the producer, and how many connections it had begun."""
+
+
+class Client(Protocol):
+    """What is needed of `kafka_client.LogClient`."""
+
+    @property
+    def connections(self) -> int: ...
+
+    def ensure_topics(self, partitions: int) -> None: ...
+
+    def ensure_tables(self, partitions: int, producer: Producer) -> tuple[Table, Table]: ...
+
+    def all_tables(self) -> list[Table]: ...
+
+    def write_table(self, table: Table, producer: Producer) -> bool: ...
+
+    def partition_count(self, topic: str) -> int: ...
+
+    def topic_id(self, topic: str) -> str: ...
+
+    def offsets(self, topic: str, partition: int) -> tuple[int, int]: ...
+
+    def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]: ...
+
+    def delete_records(self, topic: str, partition: int, before: int) -> None: ...
+
+    def close(self) -> None: ...
+
+
+class Reached(Protocol):
+    """The settings that say where the log is and how long it may take: the bridge's, and the mapping's."""
+
+    @property
+    def bootstrap_servers(self) -> str: ...
+
+    @property
+    def identity(self) -> str: ...
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def log_timeout_s(self) -> float: ...
+
+    @property
+    def linger_s(self) -> float: ...
+
+    @property
+    def delivery_timeout_s(self) -> float: ...
+
+
+def client_of(settings: Reached) -> Client:
+    """A connection for asking; RetryError when the log cannot be reached."""
+    return LogClient(
+        settings.bootstrap_servers,
+        client_id=f"edgewater-{settings.name}",
+        timeout_s=settings.log_timeout_s,
+        identity=settings.identity,
+    )
+
+
+def producer_of(settings: Reached) -> Producer:
+    """A connection for appending; RetryError when the log cannot be reached."""
+    return LogProducer(
+        settings.bootstrap_servers,
+        client_id=f"edgewater-{settings.name}",
+        linger_s=settings.linger_s,
+        delivery_timeout_s=settings.delivery_timeout_s,
+        identity=settings.identity,
+    )
+
+
+class LogConnections:
+    """A bridge's two clients of the log: one asks, one appends. After a failure both are replaced: the new producer has
+    another id, and nothing of the old one is trusted."""
+
+    def __init__(
+        self,
+        settings: BridgeSettings,
+        connect: Callable[[BridgeSettings], Client],
+        connect_producer: Callable[[BridgeSettings], Producer],
+    ) -> None:
+        self._settings = settings
+        self._connect = connect
+        self._connect_producer = connect_producer
+        self.client: Client | None = None
+        self.producer: Producer | None = None
+        self._producer_number = 0
+        self._seen = (0, 0)
+
+    def open(self) -> tuple[Client, Producer]:
+        """Both, made where they are missing; RetryError when the log cannot be reached."""
+        if self.client is None:
+            self.client = self._connect(self._settings)
+            self.client.ensure_topics(self._settings.partitions)
+        if self.producer is None:
+            self.producer = self._connect_producer(self._settings)
+            self._producer_number += 1
+        return self.client, self.producer
+
+    @property
+    def in_use(self) -> Connection | None:
+        """The connection that appends go over now."""
+        return None if self.producer is None else (self._producer_number, self.producer.connections)
+
+    def begun_again(self) -> bool:
+        """Whether one of the two was connected again since this was asked last: the log may have been truncated."""
+        before = self._seen
+        client, producer = self.open()
+        self._seen = client.connections, producer.connections
+        return self._seen != before
+
+    def close(self) -> None:
+        """Close both; appends under way fail."""
+        producer, self.producer = self.producer, None
+        client, self.client = self.client, None
+        if producer is not None:
+            producer.close()
+        if client is not None:
+            client.close()

@@ -1,0 +1,111 @@
+"""The log's shards as its records have them: every partition deduplicated from its checkpoint, and read on.
+
+**Delivery**: `look` reads only. `finish` writes the markers that are due, as a bridge would; a bridge that does so at
+the same time is harmless. **Bounds**: the dedup states of all partitions in memory; each call to the log has its
+timeout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Protocol
+
+from edgewater import limits
+from edgewater.errors import RetryError, StopError
+from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.shard_tables import Table
+from edgewater.protocol.topics import LOG_BATCHES
+from edgewater.system.crash_points import crash_point
+from stream_jobs.bridge.shard_mover import too_large
+from stream_jobs.bridge.shard_moves import Moves, handovers, next_due
+from stream_jobs.checkpoints.records import END
+from stream_jobs.checkpoints.restore import header_of, restore
+from stream_jobs.checkpoints.truncation_check import read_on
+from stream_jobs.kafka_client import LogChangedError, LogRecord, Producer
+
+__all__ = ["Observed"]
+
+TRIES_MAX = 5
+
+
+class LogReader(Protocol):
+    """What is asked of `kafka_client.LogClient`."""
+
+    def all_tables(self) -> list[Table]: ...
+
+    def partition_count(self, topic: str) -> int: ...
+
+    def topic_id(self, topic: str) -> str: ...
+
+    def offsets(self, topic: str, partition: int) -> tuple[int, int]: ...
+
+    def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]: ...
+
+
+class Observed:
+    """The tables and deduplicates as of the last `look`."""
+
+    def __init__(self, client: LogReader) -> None:
+        self._client = client
+        self.tables: list[Table] = []
+        self.dedups: dict[int, PartitionDedup] = {}
+        self._last_crcs: dict[int, int | None] = {}
+
+    def look(self) -> None:
+        """Read what came since; what is deleted meanwhile is read again from its checkpoint. StopError where
+        there is no table yet; RetryError as the log client's."""
+        for tries_left in reversed(range(TRIES_MAX)):
+            try:
+                self._look()
+            except LogChangedError as error:
+                self.dedups.clear()
+                if not tries_left:
+                    raise RetryError(f"{error}; it changes faster than it can be read, try again") from None
+            else:
+                return
+
+    def _look(self) -> None:
+        self.tables = self._client.all_tables()
+        if not self.tables:
+            raise StopError("the log has no shard table yet; start a bridge (`edgewater bridge run`), which writes it")
+        for partition in range(self._client.partition_count(LOG_BATCHES)):
+            self._read_on(partition)
+
+    def _read_on(self, partition: int) -> None:
+        dedup = self.dedups.get(partition)
+        if dedup is None:
+            found = restore(self._client, partition, self.tables[0])
+            self.dedups[partition], self._last_crcs[partition] = found.dedup, found.last_crc
+            return
+        for record in read_on(self._client, partition, dedup.next_offset, self._last_crcs[partition], END):
+            header, body = header_of(record.value)
+            marker = header is not None and not header.device
+            dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if marker else b"")
+            self._last_crcs[partition] = record.crc32
+
+    @property
+    def table(self) -> Table:
+        """The current table."""
+        return self.tables[-1]
+
+    def pending(self) -> list[int]:
+        """Shards that are not where the current table wants them."""
+        return [
+            shard for shard in range(limits.SHARDS)
+            if next_due(shard, handovers(self.tables, shard), self.dedups) is not None
+        ]  # fmt: skip
+
+    def finish(self, producer: Producer, told: Callable[[int], None]) -> None:
+        """Move every shard that is pending. `told` gets how many are left, each round. StopError: one is too large
+        to be moved."""
+        while pending := self.pending():
+            told(len(pending))
+            moves = Moves()
+            moves.follow(self.tables)
+            for due in moves.due(self.dedups, lambda _: True):
+                if not due.message:
+                    raise StopError(too_large(due))
+                crash_point("shards.finish.before")
+                producer.append_now(LOG_BATCHES, due.partition, None, due.message)
+                crash_point("shards.finish.after")
+            self.look()

@@ -1,0 +1,91 @@
+"""`edgewater worker run`: options, signals, exit status.
+
+**Delivery**: exit status 0 after SIGTERM or SIGINT, 1 where the process must be started again or a person has to act
+(the last line says what), 70 for a fault of Edgewater, which is to be reported.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import os
+import sys
+from collections.abc import Callable
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from edgewater.errors import EdgewaterError
+from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.system import tracing
+from edgewater.text.escaping import escaped_lines, log_to_stderr
+from stream_jobs.worker.library_logs import quieten
+from stream_jobs.worker.process import EXIT_FAILED, run_worker
+from stream_jobs.worker.settings import WorkerSettings
+
+if TYPE_CHECKING:
+    from stream_jobs.jobs.job import Job
+
+__all__ = ["add_options_to", "main", "run", "run_settings"]
+
+_NEEDED = ("faust", "deltalake", "pyarrow")
+"""Looked for at once: they are imported only when the log has its topics."""
+
+
+def add_options_to(parser: argparse.ArgumentParser) -> None:
+    """Options of `edgewater worker run`."""
+    parser.add_argument(
+        "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [worker]"
+    )
+    add_options(parser, WorkerSettings)
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run one worker until it is told to end."""
+    debug = getattr(arguments, "debug", False)
+    return run_settings(
+        lambda: load(
+            WorkerSettings, "worker", file=arguments.config, flags=flags_from(arguments, WorkerSettings)
+        ),
+        debug=debug,
+    )  # fmt: skip
+
+
+def run_settings(
+    settings: Callable[[], WorkerSettings],
+    *,
+    debug: bool,
+    begins: Callable[[Job, WorkerSettings], None] = lambda *_: None,
+    stays: bool = True,
+) -> int:
+    """Run a worker with what `settings()` gives until it is told to end; ends the process. `begins` is told when the
+    job is loaded; `stays` as `run_worker` has it."""
+    # Does nothing where `edgewater` has set it up.
+    log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
+    quieten()
+    for name in _NEEDED:
+        if find_spec(name) is None:
+            raise ModuleNotFoundError(f"No module named {name!r}", name=name)
+    from lake.lazy_imports.deferred_pandas import pandas_later
+
+    pandas_later()
+    try:
+        status = run_worker(settings(), begins, stays=stays)
+    except EdgewaterError as error:
+        if debug:
+            raise
+        print(f"edgewater: {escaped_lines(str(error))}", file=sys.stderr)
+        status = EXIT_FAILED
+    # Faust's threads may still wait for a log that is gone; everything that counts is decided in the lake.
+    tracing.close()
+    logging.shutdown()
+    sys.stdout.flush()
+    os._exit(status)
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """`python -m stream_jobs.worker`."""
+    parser = argparse.ArgumentParser(prog="edgewater worker run", description="write the log's batches to the lake")
+    add_options_to(parser)
+    return run(parser.parse_args(arguments))

@@ -1,0 +1,223 @@
+"""Ready mappings for what people have: Zigbee2MQTT, Tasmota, Shelly, Victron, LoRaWAN servers, SenML and others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from . import vendor_formats
+from .rules import Rule, Unpack
+from .senml import senml
+from .topic_patterns import Template
+
+__all__ = ["ESPHOME", "PRESETS", "Preset"]
+
+
+@dataclass(frozen=True, slots=True)
+class Preset:
+    """`rules(device)` makes its rules; `device` is the template that the user gave, or "" for the preset's own."""
+
+    help: str
+    topic: str
+    device: str
+    rules: Callable[[str], tuple[Rule, ...]]
+    ignore_topics: tuple[str, ...] = ()
+
+
+_SWITCH = {"ON": 1.0, "OFF": 0.0}
+_THERE = {"online": 1.0, "offline": 0.0, "Online": 1.0, "Offline": 0.0}
+
+
+def _zigbee2mqtt(device: str) -> tuple[Rule, ...]:
+    return (
+        # Since version 2 {"state":"online"}, before it the bare word; `availability` is no part of the device's name.
+        Rule(
+            topic="+/+/#/availability",
+            device=Template((device or "{1:}").replace(":}", ":-1}")),
+            values=_THERE,
+            names={"state": "availability"},
+        ),
+        Rule(
+            topic="#",
+            device=Template(device or "{1:}"),
+            time="last_seen",
+            ignore=("update", "update_available", "device", "elapsed"),
+            values={**_SWITCH, "LOCK": 1.0, "UNLOCK": 0.0, "OPEN": 1.0, "CLOSE": 0.0},
+        ),
+    )
+
+
+_TASMOTA_VALUES = (
+    "POWER", *(f"POWER{number}" for number in range(1, 9)),
+    *(f"{what}_{limit}" for what in ("POWER", "VOLTAGE", "CURRENT") for limit in ("LOW", "HIGH")),
+)  # fmt: skip
+"""Topics with ON or OFF."""
+
+
+def _tasmota(device: str) -> tuple[Rule, ...]:
+    # The level before the last is the device, whatever groups stand before it; two groups may have one of that name.
+    name, identity = Template(device or "{-2}"), None if device else Template("{1:-1}")
+    return (
+        Rule(topic="+/+/#/LWT", device=name, identity=identity, values=_THERE),
+        *(
+            Rule(topic=f"+/+/#/{kind}", device=name, identity=identity, time="Time", ignore=("TempUnit",))
+            for kind in ("SENSOR", "STATE", "RESULT", *_TASMOTA_VALUES)
+        ),
+    )
+
+
+def _number(device: str) -> tuple[Rule, ...]:
+    return (Rule(topic="#", device=Template(device or "{1}"), values=_SWITCH),)
+
+
+def _shelly(device: str) -> tuple[Rule, ...]:
+    return (
+        Rule(topic="#/events/rpc", device=Template(device or "{:-2}"), items="params", time="ts"),
+        _unpacked("#/status/+", vendor_formats.shelly_status)(device)[0],
+    )
+
+
+ESPHOME = (
+    "sensor", "binary_sensor", "text_sensor", "switch", "light", "fan", "cover", "climate", "number", "select", "lock",
+    "valve", "button", "event",
+)  # fmt: skip
+
+
+def _esphome(device: str) -> tuple[Rule, ...]:
+    name, identity = Template(device or "{-4}"), None if device else Template("{:-3}")
+    return tuple(
+        Rule(topic=f"+/#/{kind}/+/state", device=name, identity=identity, reading=Template("{-2}")) for kind in ESPHOME
+    )
+
+
+def _unpacked(topic: str, unpack: Unpack, ignore: tuple[str, ...] = ()) -> Callable[[str], tuple[Rule, ...]]:
+    """Rules for a format that needs code."""
+
+    def rules(device: str) -> tuple[Rule, ...]:
+        return (
+            Rule(
+                topic=topic, device=Template(device or "{field:device}"), reading=Template("{field:name}"),
+                value="value", time="time", unpack=unpack, ignore=ignore,
+            ),
+        )  # fmt: skip
+
+    return rules
+
+
+def _one(topic: str, device: str, *, identity: str = "", **said: Any) -> Callable[[str], tuple[Rule, ...]]:
+    """One rule; `identity` tells devices apart whose names are equal in `device`."""
+
+    def rules(given: str) -> tuple[Rule, ...]:
+        whole = Template(identity) if identity and not given else None
+        return (Rule(topic=topic, device=Template(given or device), identity=whole, **said),)
+
+    return rules
+
+
+_WHAT_IT_IS = (
+    "id", "name", "mac", "brand", "model", "model_id", "mfr", "type", "unit", "addr", "res", "servicedata",
+    "servicedatauuid", "manufacturerdata",
+)  # fmt: skip
+
+PRESETS = {
+    "number": Preset("sensors/DEVICE/NAME with a plain number, true, false, ON or OFF", "sensors/+/+", "{1}", _number),
+    "tasmota": Preset("tele/DEVICE/SENSOR, STATE and LWT of Tasmota", "tele/#", "{-2}", _tasmota),
+    "zigbee2mqtt": Preset(
+        "zigbee2mqtt/FRIENDLY_NAME (with slashes too) and its availability",
+        "zigbee2mqtt/#",
+        "{1:}",
+        _zigbee2mqtt,
+        ("+/bridge/#", "#/set", "#/set/+", "#/get", "#/get/+"),
+    ),
+    "shelly": Preset(
+        "DEVICE/events/rpc and DEVICE/status/... of Shelly Gen2 and later", "+/events/rpc", "{:-2}", _shelly
+    ),
+    "shelly1": Preset(
+        "shellies/DEVICE/... of Shelly's first generation",
+        "shellies/#",
+        "{1}",
+        _one("+/+/#", "{1}", reading=Template("{2:}")),
+        ("+/announce", "+/command", "+/+/info", "+/+/announce", "#/command"),
+    ),
+    "esphome": Preset("DEVICE/sensor/NAME/state of ESPHome", "+/+/+/state", "{-4}", _esphome),
+    "victron": Preset(
+        "N/PORTAL/battery/0/Soc and others of Victron's Venus OS",
+        "N/#",
+        "{2:4}",
+        _one("+/+/+/+/+/#", "{2:4}", identity="{1:4}", reading=Template("{4:}"), value="value"),
+    ),
+    "openmqttgateway": Preset(
+        "home/GATEWAY/BTtoMQTT/DEVICE and others of OpenMQTTGateway and Theengs Gateway",
+        "home/#",
+        "the last level",
+        _unpacked("#", vendor_formats.openmqttgateway, _WHAT_IT_IS),
+    ),
+    "senml": Preset("SenML as JSON (RFC 8428)", "senml/#", "the base name", _unpacked("#", senml)),
+    "sparkplug": Preset(
+        "spBv1.0/GROUP/DDATA/NODE/DEVICE with JSON",
+        "spBv1.0/#",
+        "{-1}",
+        _one(
+            "+/+/+/+/#",
+            "{-1}",
+            identity="{1}/{3:}",
+            items="metrics",
+            reading=Template("{field:name}"),
+            value="value",
+            time="timestamp",
+        ),
+    ),
+    "telegraf": Preset(
+        "Telegraf's metrics as JSON", "telegraf/#", "the tag host", _unpacked("#", vendor_formats.telegraf)
+    ),
+    "thingsboard": Preset(
+        "v1/devices/me/telemetry and v1/gateway/telemetry of ThingsBoard",
+        "v1/#",
+        "{2}, or the gateway's name",
+        _unpacked("#", vendor_formats.thingsboard),
+    ),
+    "things-network": Preset(
+        "v3/APPLICATION/devices/DEVICE/up of The Things Stack",
+        "v3/#",
+        "{3}",
+        _unpacked("+/+/devices/+/up", vendor_formats.things_network),
+    ),
+    "chirpstack": Preset(
+        "application/ID/device/EUI/event/... of ChirpStack",
+        "application/#",
+        "{3}",
+        _unpacked("+/+/device/+/event/+", vendor_formats.chirpstack),
+    ),
+    "ruuvi": Preset(
+        "ruuvi/GATEWAY/TAG of Ruuvi Gateway",
+        "ruuvi/#",
+        "{2}",
+        _one("+/+/+", "{2}", time="ts", ignore=("gw_mac", "gwts", "data", "coords", "aoa")),
+    ),
+    "homie": Preset(
+        "homie/DEVICE/NODE/PROPERTY by the Homie convention", "homie/#", "{1}", _unpacked("#", vendor_formats.homie)
+    ),
+    "neuron": Preset("tags of EMQX Neuron", "/neuron/#", "the node", _unpacked("#", vendor_formats.neuron)),
+    "cloudevents": Preset(
+        "CloudEvents as JSON", "cloudevents/#", "the source", _unpacked("#", vendor_formats.cloudevents)
+    ),
+    "meshtastic": Preset(
+        "msh/REGION/2/json/... of Meshtastic", "msh/#", "the sender", _unpacked("#", vendor_formats.meshtastic)
+    ),
+    "rtl_433": Preset(
+        "rtl_433/HOST/events",
+        "rtl_433/#",
+        "model and id",
+        _unpacked("+/+/events", vendor_formats.rtl_433, ("time", "model", "id", "mic", "mod")),
+    ),
+    "zwave": Preset(
+        "zwave/NODE/CLASS/endpoint_0/... of Z-Wave JS UI", "zwave/#", "the node", _unpacked("#", vendor_formats.zwave)
+    ),
+    "owntracks": Preset(
+        "owntracks/USER/DEVICE of OwnTracks",
+        "owntracks/+/+",
+        "{2}",
+        _one("+/+/+", "{2}", identity="{1:}", time="tst", ignore=("_type", "t", "tid", "_id", "topic")),
+    ),
+}

@@ -1,0 +1,1 @@
+"""The MQTT client of the server-side services, built on paho-mqtt."""

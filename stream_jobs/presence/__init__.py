@@ -1,0 +1,1 @@
+"""Track which devices are online and when each was last seen."""

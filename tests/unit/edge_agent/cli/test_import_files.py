@@ -1,0 +1,97 @@
+"""`edgewater import`: what it says before anything is written, and whom it asks."""
+
+from __future__ import annotations
+
+import io
+import os
+import pty
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from edge_agent.cli.import_files import _asked
+from edgewater.cli.main import main
+from edgewater.errors import StopError
+from edgewater.file_formats.ambiguity import Answer, Question
+from tests.kit.processes import edgewater
+from tests.kit.wait import DEADLINE_S
+
+AMBIGUOUS = "date;level\n" + "".join(f"0{day}/04/2024 08:00;{day}\n" for day in range(1, 6))
+
+
+def test_preview_says_the_same_as_a_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """The command it prints gives the same preview, and nothing is written."""
+    path = tmp_path / "boiler room.csv"
+    path.write_text("Datum;Temperatur (°C)\n" + "".join(f"{day}.03.2024 08:00;21,5\n" for day in range(10, 20)))
+    assert main(["import", str(path), "--preview"]) == 0
+    shown = capsys.readouterr().out
+    assert "2024-03-10 08:00:00 to 2024-03-19 08:00:00" in shown
+    assert "°C" in shown
+    assert "boiler-room  2024-03-10 08:00:00  21.5" in shown
+    command = shlex.split(shown.splitlines()[-1])
+    assert command[:3] == ["edgewater", "import", str(path)]
+    assert main([*command[1:], "--preview"]) == 0
+    assert "boiler-room  2024-03-10 08:00:00  21.5" in capsys.readouterr().out
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_a_question_without_a_terminal_is_refused_with_its_answers(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The other file is read all the same."""
+    (tmp_path / "a.csv").write_text(AMBIGUOUS)
+    (tmp_path / "b.csv").write_text(AMBIGUOUS.replace("/04/", "/14/"))
+    assert main(["import", str(tmp_path), "--preview"]) == 1
+    said = capsys.readouterr()
+    assert "--date-order dmy" in said.err
+    assert "--date-order mdy" in said.err
+    assert "2024-04-01" in said.err, "rows as they would be"
+    assert "2024-01-14 08:00:00" in said.out
+    assert main(["import", str(tmp_path / "a.csv"), "--date-order", "dmy", "--preview"]) == 0
+
+
+def test_a_terminal_is_asked_once_for_files_of_one_kind(tmp_path: Path) -> None:
+    """The answer holds for the second file, and is said."""
+    for name in ("a.csv", "b.csv"):
+        (tmp_path / name).write_text(AMBIGUOUS)
+    ours, theirs = pty.openpty()
+    os.write(ours, b"1\n")
+    done = subprocess.run(
+        edgewater("import", tmp_path, "--preview"), stdin=theirs, stdout=subprocess.PIPE, stderr=theirs,
+        timeout=DEADLINE_S, check=False,
+    )  # fmt: skip
+    os.close(theirs)
+    said = os.read(ours, 65_536).decode()
+    os.close(ours)
+    assert done.returncode == 0, said
+    assert said.count("Which one?") == 1
+    assert "b.csv: --date-order dmy, as before" in said
+
+
+def test_an_answer_that_has_to_be_filled_in_is_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Numbers that are no answer and empty lines are asked again; the end of the input ends it."""
+    answers = (
+        Answer(option="--zone UTC", field="zone", value="UTC", meaning=""),
+        Answer(option="--zone", field="zone", meaning="another one"),
+    )
+    question = Question(subject="which zone?", answers=answers)
+    for typed, given in (("0\n3\nx\n1\n", "UTC"), ("2\n\n Europe/Prague\n", "Europe/Prague")):
+        monkeypatch.setattr("sys.stdin", io.StringIO(typed))
+        assert _asked(question) == ("zone", given)
+    for typed in ("3\n", "2\n\n"):
+        monkeypatch.setattr("sys.stdin", io.StringIO(typed))
+        with pytest.raises(StopError, match="nothing of this file was written"):
+            _asked(question)
+
+
+def test_without_a_stack_it_says_how_to_start_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """And leaves no folder behind."""
+    monkeypatch.chdir(tmp_path)
+    Path("a.csv").write_text("time,level\n2024-03-13 08:00,1\n2024-03-13 08:01,2\n")
+    assert main(["import", "a.csv"]) == 1
+    assert "edgewater up" in capsys.readouterr().err
+    assert os.listdir() == ["a.csv"]

@@ -1,0 +1,156 @@
+"""Enrolling and renewing on the device: what is asked, what is written, and what a power cut leaves."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography import x509
+
+from edge_agent.enrollment import client, openssl
+from edge_agent.enrollment.client import enroll, renew
+from edgewater.errors import StopError
+from edgewater.tls.enrollment_messages import Granted
+from edgewater.tls.identity import client_context, holder_of
+from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority, asked_directly
+from tests.kit.required import requires
+
+
+class PowerCut(BaseException):
+    """Nothing after it happens."""
+
+
+@pytest.fixture
+def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
+    """An authority that devices ask without a network, with keys and requests made in this process."""
+    return asked_directly(tmp_path, monkeypatch)
+
+
+def cuts(monkeypatch: pytest.MonkeyPatch, identity: Path, run: Callable[[], object]) -> Iterator[None]:
+    """Let `run` lose its power before its first change of the disk, its second, and so on, until it goes through; each
+    time on the identity as it was."""
+    before = shutil.copytree(identity, identity.with_name("before"))
+    left = 0
+
+    def cutting(call: Callable[..., Any]) -> Callable[..., Any]:
+        def change(*arguments: Any, **options: Any) -> Any:
+            nonlocal left
+            left -= 1
+            if left < 0:
+                raise PowerCut
+            return call(*arguments, **options)
+
+        return change
+
+    for number in range(200):
+        shutil.rmtree(identity)
+        shutil.copytree(before, identity)
+        left = number
+        with monkeypatch.context() as patched:
+            patched.setattr(os, "fsync", lambda _: None)
+            for name in ("replace", "fsync", "rmdir", "mkdir"):
+                patched.setattr(os, name, cutting(getattr(os, name)))
+            try:
+                run()
+            except PowerCut:
+                pass
+            else:
+                assert number >= 9
+                return
+        yield
+    raise AssertionError("it never went through")
+
+
+def test_a_power_cut_while_enrolling(place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Wherever it is cut, the folder holds the old identity or the new one, and the same token works again."""
+    identity = tmp_path / "identity"
+    enroll(place.token("old").text(), identity)
+    text, names = "", []
+
+    def run() -> None:
+        nonlocal text
+        text = place.token("new").text()
+        enroll(text, identity)
+
+    for _ in cuts(monkeypatch, identity, run):
+        client_context(identity)
+        names.append(holder_of(identity).name)
+        assert enroll(text, identity).name == "new"
+        client_context(identity)
+        assert not list(identity.glob("next/*"))
+    assert sorted(names, reverse=True) == names, "from one moment on it is the new one"
+    assert set(names) == {"old", "new"}
+    assert (identity / "key.pem").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_power_cut_while_renewing(place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new certificate, new authorities and new revocations come one by one, each whole, and fit at every moment: who
+    vouches for the certificate is trusted, and has a list of what it has revoked."""
+    identity = tmp_path / "identity"
+    enroll(place.token("pump-7").text(), identity)
+    key = (identity / "key.pem").read_text()
+    place.now_s += 61 * DAY_S
+    for _ in range(2):
+        place.authority.rotate(place.now_s, force=True)
+    for _ in cuts(monkeypatch, identity, lambda: renew(identity)):
+        client_context(identity)
+        shown, trusted = (
+            x509.load_pem_x509_certificates((identity / name).read_bytes())
+            for name in ("certificate.pem", "authorities.pem")
+        )
+        lists = (identity / "revoked.pem").read_bytes().split(b"-----BEGIN")[1:]
+        listed = {x509.load_pem_x509_crl(b"-----BEGIN" + one).issuer for one in lists}
+        assert shown[0].issuer in {one.subject for one in trusted} <= listed
+    assert holder_of(identity).until_s == place.now_s + LIFE_S
+    assert (identity / "authorities.pem").read_text() == place.authority.authorities
+    assert (identity / "key.pem").read_text() == key
+    assert [path.name for path in identity.iterdir() if path.name.startswith(".")] == []
+
+
+def test_too_late(place: TestedAuthority, tmp_path: Path) -> None:
+    """A device that was off until its certificate had expired says so, and how to mend it."""
+    identity = tmp_path / "identity"
+    enroll(place.token("pump-7").text(), identity)
+    place.now_s += LIFE_S
+    with pytest.raises(StopError, match=r"good until 2027-04-15 .* `edgewater enroll pump-7` .* agent enroll TOKEN"):
+        renew(identity)
+    enroll(place.token("pump-7").text(), identity)
+    assert renew(identity).until_s == place.now_s + LIFE_S
+
+
+def test_somebody_in_between(place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever answers at the URL with another certificate does not get the token's secret."""
+    token = place.token("pump-7")
+    other = TestedAuthority(tmp_path / "other").authority.authorities
+    asked = []
+
+    def ask(_context: object, _url: str, path: str, _body: object) -> Granted:
+        asked.append(path)
+        return Granted("", other, "")
+
+    monkeypatch.setattr(client, "_ask", ask)
+    with pytest.raises(StopError, match="is not the authority that made this token") as raised:
+        enroll(token.text(), tmp_path / "identity")
+    assert asked == ["/authorities"]
+    assert token.text() not in str(raised.value)
+
+
+@pytest.mark.slow
+def test_the_systems_openssl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It makes a key and a request that the authority takes; where it is missing, the package is named."""
+    requires("openssl")
+    key = tmp_path / "key.pem"
+    key.write_text(openssl.make_key())
+    place = TestedAuthority(tmp_path)
+    request = openssl.make_request(key)
+    assert place.authority.enrol(place.token("pump-7").secret, request, place.now_s).certificate
+    key.write_text("damaged")
+    with pytest.raises(StopError, match="openssl req failed"):
+        openssl.make_request(key)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(StopError, match="apt-get install openssl"):
+        openssl.make_key()

@@ -1,0 +1,103 @@
+"""The agent's upkeep of its identity: when it asks, and what it tells."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+
+from edge_agent.enrollment.renewal import IdentityUpkeep
+from edgewater.errors import EdgewaterError, RetryError, StopError
+from edgewater.system.clock import ManualClock
+from edgewater.tls.certificate import Holder
+from edgewater.tls.identity import holder_of
+from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority
+from tests.kit.wait import until
+
+
+class Bench:
+    """Upkeep of the identity of pump-7; `answer` is what asking gives: a certificate when due, or an error."""
+
+    def __init__(self, directory: Path, seed: int) -> None:
+        self.place = TestedAuthority(directory)
+        self.clock = ManualClock(self.place.now_s * 1_000_000)
+        self.directory = self.place.identity(directory / "identity", "pump-7")
+        self.answer: EdgewaterError | None = None
+        self.asked_s: list[float] = []
+        self.upkeep = IdentityUpkeep(self.directory, self.clock, random.Random(seed), self.renew)
+
+    def renew(self, directory: Path) -> Holder:
+        self.asked_s.append(self.clock.monotonic_s())
+        if self.answer is not None:
+            raise self.answer
+        certificate = self.place.renew((directory / "certificate.pem").read_text()).certificate
+        if certificate:
+            (directory / "certificate.pem").write_text(certificate)
+        return holder_of(directory)
+
+    def run(self, seconds: float, step_s: float = 3600, *, connected: bool = True) -> int:
+        """Let time pass; how often there was a new identity."""
+        changes = 0
+        for _ in range(int(seconds / step_s)):
+            self.clock.advance(step_s)
+            self.place.now_s = self.clock.time_us() // 1_000_000
+            changes += self.upkeep.poll(connected)
+            thread = self.upkeep._thread
+            until(lambda thread=thread: thread is None or not thread.is_alive())
+        return changes
+
+
+@pytest.fixture
+def bench(tmp_path: Path, seed: int) -> Bench:
+    """A fresh one."""
+    return Bench(tmp_path, seed)
+
+
+def test_it_asks_daily_and_renews_at_two_thirds(bench: Bench) -> None:
+    """Once a day, and at the sixtieth day of ninety, when there is a new certificate."""
+    assert bench.run(59 * DAY_S) == 0
+    assert 55 <= len(bench.asked_s) <= 61, "it is polled once an hour here"
+    assert bench.run(2 * DAY_S) == 1
+    assert bench.upkeep.holder.until_s > bench.place.now_s + LIFE_S - 2 * DAY_S
+    assert bench.upkeep.problem == ""
+
+
+def test_an_authority_that_is_away(bench: Bench) -> None:
+    """It is asked again with back-off; people hear of it when a sixth of the life is left, and when it is over."""
+    bench.answer = RetryError("the authority does not answer")
+    bench.run(3600, 10)
+    pauses = [after - before for before, after in zip(bench.asked_s, bench.asked_s[1:], strict=False)]
+    assert 3 <= len(pauses) <= 12
+    assert pauses[-1] > pauses[0]
+    assert bench.upkeep.status()["last_error"] == "the authority does not answer"
+    assert bench.upkeep.problem == ""
+    bench.run(75 * DAY_S, 3600 * 6)
+    assert "ends on 2027-04-15" in bench.upkeep.problem
+    assert "the authority does not answer" in bench.upkeep.problem
+    bench.run(15 * DAY_S, 3600 * 6)
+    assert "edgewater enroll pump-7" in bench.upkeep.problem
+
+
+def test_revoked_is_told_at_once(bench: Bench) -> None:
+    """A refusal is a problem from the moment it is heard; losing the broker makes it ask within a minute."""
+    bench.run(120, 1)
+    bench.answer = StopError("the certificate of pump-7 was revoked")
+    before = len(bench.asked_s)
+    bench.run(62, 1, connected=False)
+    assert len(bench.asked_s) > before
+    assert bench.upkeep.problem == "the certificate of pump-7 was revoked"
+
+
+def test_a_new_enrolment_is_noticed(bench: Bench) -> None:
+    """Files that somebody else replaces are a new identity, too, and mend the problem."""
+    bench.answer = StopError("revoked")
+    bench.run(62, 1)
+    assert bench.upkeep.problem == "revoked"
+    bench.place.now_s += 5
+    bench.place.identity(bench.directory, "pump-7")
+    assert bench.upkeep.poll(True)
+    assert bench.upkeep.problem == ""
+    bench.place.identity(bench.directory, "pump-8")
+    assert not bench.upkeep.poll(True)
+    assert "is the identity of pump-8 now; start the agent again" in bench.upkeep.problem

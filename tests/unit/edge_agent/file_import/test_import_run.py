@@ -1,0 +1,295 @@
+"""Files go through the store into devices' spools, each row once, whenever the import dies."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import random
+import zipfile
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pyarrow.csv
+import pyarrow.parquet
+import pytest
+
+from edge_agent.cli.import_files import expired_lines
+from edge_agent.file_import import import_run
+from edge_agent.file_import.fingerprint import marks_of
+from edge_agent.file_import.import_history import Wanted, found_or_planned
+from edge_agent.file_import.import_run import Importing, Tally
+from edge_agent.file_import.import_store import Imported, Store
+from edge_agent.file_import.progress_bar import Progress
+from edge_agent.settings import AgentSettings
+from edge_agent.spool.inspection import spool_folders
+from edge_agent.spool.spool import read_ledger
+from edgewater.errors import StopError
+from edgewater.file_formats import Options
+from edgewater.system.clock import ManualClock
+from tests.kit.replay_world import Died, DirectLanes, Reading, columns_of, readings_of
+
+HEADER = "time,room,temp,level\n"
+
+
+class Site:
+    """A folder that remembers, and runs of the import into it."""
+
+    def __init__(self, folder: Path) -> None:
+        self.state = folder / "import"
+        self.clock = ManualClock()
+        self.expires_us: dict[str, int] = {}
+
+    def run(self, path: Path, *, die_at: int = 0, die_after: bool = False, **wanted: Any) -> tuple[Imported, Tally]:
+        """One run of the command; it dies at the `die_at`th unit that a spool takes."""
+        lanes = DirectLanes(self.state / "devices", AgentSettings(ledger=True), 30.0, self.clock)
+        lanes.die_at, lanes.die_after = die_at, die_after
+        self.clock.advance(1.0)
+        importing = Importing(self.state, AgentSettings(ledger=True), 30.0, self.clock, lanes)
+        try:
+            given = {"device": path.stem, **wanted}
+            given["again"] = wanted.get("again", False) and not importing.waited
+            found = found_or_planned(importing.store, Wanted(path=path, named="device" in wanted, **given))
+            assert isinstance(found, tuple), found
+            number, file = found
+            tally = Tally() if file.finished else importing.read(number, file, path, path.name, self.expires_us)
+            importing.finish()
+        finally:
+            importing.close()
+        return file, tally
+
+    def readings(self) -> list[Reading]:
+        """Everything that spools accepted, device by device, in order."""
+        return [found for message in self._messages() for found in readings_of(message)]
+
+    def streams(self) -> Counter[str]:
+        """Rows by stream."""
+        found: Counter[str] = Counter()
+        for message in self._messages():
+            header, _ = columns_of(message)
+            found[header.stream] += header.rows
+        return found
+
+    def _messages(self) -> list[bytes]:
+        return [message for folder in spool_folders(self.state / "devices") for message in read_ledger(folder)]
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    """A folder that nothing was imported into."""
+    return Site(tmp_path)
+
+
+def line(at: int, room: str = "cellar") -> str:
+    """Row `at` of a file."""
+    return f"2024-03-13 {at // 60:02}:{at % 60:02},{room},{at / 4},{at % 7}\n"
+
+
+def ts_us(at: int) -> int:
+    """Its time."""
+    return 1_710_288_000_000_000 + at * 60_000_000
+
+
+def of(at: int, device: str) -> list[Reading]:
+    """Its readings."""
+    return [(device, ts_us(at), "temp", at / 4), (device, ts_us(at), "level", float(at % 7))]
+
+
+def test_the_same_file_again_sends_nothing_and_one_that_has_grown_only_its_new_rows(site: Site, tmp_path: Path) -> None:
+    """Known by what it begins with."""
+    path = tmp_path / "house.csv"
+    path.write_text(HEADER + "".join(map(line, range(20))))
+    assert site.run(path, options=Options(columns=("temp", "level")))[1].rows == 20
+    file, _ = site.run(path)
+    assert (file.finished, file.rows) == (True, 20)
+    with path.open("a") as more:
+        more.writelines(map(line, range(20, 25)))
+    assert site.run(path)[1].rows == 5
+    assert sorted(site.readings()) == sorted(each for at in range(25) for each in of(at, "house"))
+
+
+def write_table(path: Path, rows: range) -> Path:
+    """Write these rows as CSV, Parquet or a spreadsheet, depending on the suffix of `path`."""
+    text = HEADER + "".join(map(line, rows))
+    if path.suffix == ".csv":
+        path.write_text(text)
+    elif path.suffix == ".parquet":
+        pyarrow.parquet.write_table(pyarrow.csv.read_csv(io.BytesIO(text.encode())), path)
+    else:
+        cells = (
+            "".join(f'<c t="inlineStr"><is><t>{cell}</t></is></c>' for cell in row.split(","))
+            for row in text.splitlines()
+        )
+        sheet = "".join(f"<row>{row}</row>" for row in cells)
+        relation = '<Relationships><Relationship Id="r1" Type="{}" Target="{}"/></Relationships>'
+        kinds = "http://schemas.openxmlformats.org/officeDocument/2006/relationships"
+        with zipfile.ZipFile(path, "w") as book:
+            book.writestr("_rels/.rels", relation.format(f"{kinds}/officeDocument", "xl/workbook.xml"))
+            book.writestr("xl/workbook.xml", '<workbook><sheets><sheet name="a" r:id="r1"/></sheets></workbook>')
+            book.writestr("xl/_rels/workbook.xml.rels", relation.format(f"{kinds}/worksheet", "worksheets/a.xml"))
+            book.writestr("xl/worksheets/a.xml", f"<worksheet><sheetData>{sheet}</sheetData></worksheet>")
+    return path
+
+
+@pytest.mark.parametrize("suffix", [".xlsx", ".parquet"])
+def test_spreadsheet_or_parquet_file_imported_after_another_again_and_grown_sends_each_row_once(
+    site: Site, tmp_path: Path, suffix: str
+) -> None:
+    site.run(write_table(tmp_path / f"shed{suffix}", range(30, 35)))
+    path = tmp_path / f"house{suffix}"
+    sent = [site.run(write_table(path, range(count)))[1].rows for count in (20, 20, 25, 25, 20)]
+    assert sent == [20, 0, 5, 0, 0]
+    expected = [*(of(at, "shed") for at in range(30, 35)), *(of(at, "house") for at in range(25))]
+    assert sorted(site.readings()) == sorted(reading for row in expected for reading in row)
+
+
+@pytest.mark.parametrize("suffix", [".csv", ".xlsx", ".parquet"])
+def test_marks_of_a_file_equal_the_final_marks_of_its_shorter_versions(tmp_path: Path, suffix: str) -> None:
+    path = tmp_path / f"house{suffix}"
+    final = [marks_of(write_table(path, range(count)), [])[-1] for count in (1, 2, 7)]
+    start, *marks = marks_of(path, [0, *(mark.extent for mark in final), 10**9])
+    assert (start.extent, marks) == (0, final)
+
+
+def test_a_renamed_or_packed_file_is_the_same_and_a_copy_is_another_device(site: Site, tmp_path: Path) -> None:
+    """Two sensors may have written the same."""
+    path = tmp_path / "house.csv"
+    path.write_text(HEADER + "".join(map(line, range(9))))
+    site.run(path)
+    copy = tmp_path / "barn.csv"
+    copy.write_bytes(path.read_bytes())
+    assert site.run(copy)[1].devices == {"barn"}
+    path.unlink()
+    packed = tmp_path / "old.csv.gz"
+    packed.write_bytes(gzip.compress(copy.read_bytes()))
+    assert site.run(packed)[0].device == "house"
+    assert site.streams()["readings"] == 2 * 9 * 2
+
+
+def test_readings_that_will_not_be_kept_are_told_by_their_table(site: Site, tmp_path: Path) -> None:
+    """Texts have a table and a retention of their own."""
+    path = tmp_path / "house.csv"
+    path.write_text("time,temp,state\n" + "".join(f"2024-03-13 00:{at:02},{at / 4},day {at}\n" for at in range(9)))
+    site.expires_us = {"readings": ts_us(4)}
+    _, tally = site.run(path)
+    assert (tally.readings, tally.expired) == (18, {"readings": 4})
+    (told,) = expired_lines(tally.expired, {"readings": 30 * 86_400})
+    assert "4 of them are older than 30 days and will be taken out of the table readings" in told
+
+
+def test_again_takes_a_finished_file_once_more(site: Site, tmp_path: Path) -> None:
+    """A run that died is finished first, or its rows would come twice."""
+    path = tmp_path / "house.csv"
+    path.write_text(HEADER + "".join(map(line, range(9))))
+    with pytest.raises(Died):
+        site.run(path, die_at=1)
+    site.run(path, again=True)
+    assert site.streams()["readings"] == 9 * 2, "the run that had died goes on first"
+    site.run(path, again=True)
+    assert site.streams()["readings"] == 2 * 9 * 2
+
+
+def test_another_reading_of_a_file_is_another_import(site: Site, tmp_path: Path) -> None:
+    """What the options say counts, not how."""
+    path = tmp_path / "house.csv"
+    path.write_text(HEADER + "".join(map(line, range(9))))
+    site.run(path)
+    assert site.run(path, options=Options(timezone="UTC", delimiter=","))[0].finished, "the same, said explicitly"
+    assert site.run(path, options=Options(timezone="Europe/Berlin"))[1].rows == 9
+
+
+def test_devices_whose_names_would_become_one_stay_two(tmp_path: Path) -> None:
+    """Files call devices what they like."""
+    store = Store(tmp_path)
+    names = ["Living Room", "Living-Room", "living room", "x" * 200, "x" * 201]
+    devices = [store.device_of(name) for name in names]
+    assert devices[0] == "Living-Room"
+    assert len(set(devices)) == len(names)
+    assert all(len(device) <= 128 for device in devices)
+    assert [store.device_of(name) for name in names] == devices, "for good"
+    store.close()
+
+
+def test_one_import_at_a_time(tmp_path: Path) -> None:
+    """The second says so."""
+    store = Store(tmp_path)
+    with pytest.raises(StopError, match="another import is at work"):
+        Store(tmp_path)
+    store.close()
+
+
+def test_texts_and_what_cannot_be_read_arrive_too(site: Site, tmp_path: Path) -> None:
+    """One cell costs no other."""
+    path = tmp_path / "valve.csv"
+    path.write_text(
+        "time,state,level\n" + "2024-03-13 08:00,idle,1\n" * 8 + "yesterday,idle,2\n2024-03-13 08:02,open,3\n"
+    )
+    _, tally = site.run(path)
+    assert tally.rejected == 1
+    assert site.streams() == {"readings": 9, "readings_text": 9, "dead_letters": 1}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rooms", [1, 5])
+def test_whenever_it_dies_each_row_arrives_once(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, rooms: int
+) -> None:
+    """Deaths around each kind of commit, the file growing meanwhile; more devices than connections."""
+    monkeypatch.setattr(import_run, "UNIT_ROWS", 7)
+    monkeypatch.setattr(import_run, "LANES_MAX", 2)
+    generator = random.Random(seed)
+    passes = [0]
+
+    def die_here(_: str) -> None:
+        passes[0] -= 1
+        if passes[0] == 0:
+            raise Died
+
+    monkeypatch.setattr(import_run, "crash_point", die_here)
+    path = tmp_path / "house.csv"
+    path.write_text(HEADER)
+    options = Options(device_column="room") if rooms > 1 else Options(columns=("temp", "level"))
+    written = deaths = 0
+    for _ in range(25):
+        with path.open("a") as more:
+            new = range(written, written + generator.randrange(1, 30))
+            more.writelines(line(at, f"room{at % rooms}") for at in new)
+        written = new.stop
+        passes[0] = generator.choice([0, 1, 2, 3, 4])
+        try:
+            site.run(path, die_at=generator.randrange(8), die_after=generator.random() < 0.5, options=options)
+        except Died:
+            deaths += 1
+    passes[0] = 0
+    site.run(path, options=options)
+    assert deaths > 5
+    expected = [each for at in range(written) for each in of(at, f"room{at % rooms}" if rooms > 1 else "house")]
+    assert Counter(site.readings()) == Counter(expected)
+
+
+def test_the_progress_bar_is_taken_away(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What is printed next begins a line."""
+    monkeypatch.setenv("TERM", "xterm")
+    stream = io.StringIO()
+    monkeypatch.setattr(stream, "isatty", lambda: True)
+    importing = Importing(site.state, AgentSettings(), 30.0, site.clock)
+    importing.clear()
+    importing.progress = Progress("a.csv", 10, site.clock, stream)
+    importing.progress.tick(lambda: (0, ""))
+    importing.clear()
+    assert stream.getvalue().endswith("\r\x1b[K")
+    importing.close()
+
+
+def test_only_a_lane_that_waits_can_stand_still(site: Site) -> None:
+    """After the time allowed without progress it is an error, which names the broker."""
+    lanes = DirectLanes(site.state, AgentSettings(), 30.0, site.clock)
+    lane = lanes.open("pump")
+    for drained, seconds in ((True, 31.0), (False, 29.0)):
+        lane.sender.idle = drained  # type: ignore[misc]  # a played one
+        site.clock.advance(seconds)
+        lanes.check()
+    site.clock.advance(1.0)
+    with pytest.raises(StopError, match="no progress for 30 s: the bridge behind mqtt://here answers"):
+        lanes.check()
+    lanes.close(lane)

@@ -1,0 +1,27 @@
+"""What an import remembers of its files."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from edge_agent.file_import.import_store import Store
+
+
+def _interrupted(store: Store) -> None:
+    with store._transaction() as database:
+        database.execute("INSERT INTO about VALUES ('lost', 1)")
+        raise KeyboardInterrupt
+
+
+def test_a_change_that_fails_leaves_nothing_and_is_in_nobodys_way(tmp_path: Path) -> None:
+    """The next one is kept."""
+    with closing(Store(tmp_path)) as store:
+        with pytest.raises(KeyboardInterrupt):
+            _interrupted(store)
+        with store._transaction() as database:
+            database.execute("INSERT INTO about VALUES ('kept', 1)")
+        names = {name for (name,) in store._database.execute("SELECT name FROM about")}
+    assert names == {"id", "kept"}

@@ -1,0 +1,201 @@
+"""Files of a replay: rows with their positions, and what is wrong with a row or a file."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from pathlib import Path
+
+import pytest
+
+from edge_agent.file_import.replay_file import ReplayFile
+from edgewater.errors import EdgewaterError, StopError
+from edgewater.file_formats import Options, row_readers
+from tests.kit.replay_files import opened, reasons, values, written
+
+
+def test_rows_of_a_csv(tmp_path: Path) -> None:
+    """A byte order mark, CRLF, empty lines and a last line without an end are nothing special."""
+    file, plan = opened(tmp_path, b"\xef\xbb\xbft, a,b\r\n1,2,3\r\n\r\n4,,6")
+    assert [column.name for column in plan.columns] == ["a", "b"]
+    assert values(file) == [(2, 1, [2, 3]), (4, 4, [None, 6])]
+    file, _ = opened(tmp_path, b"\xef\xbb\xbft, a,b\r\n1,2,3\r\n\r\n4,,6", columns=("b",))
+    assert values(file) == [(2, 1, [3]), (4, 4, [6])]
+
+
+@pytest.mark.parametrize("delimiter", [",", ";", "\t", "|"])
+def test_the_delimiter_is_the_one_that_fits(tmp_path: Path, delimiter: str) -> None:
+    """No option is needed."""
+    file, _ = opened(tmp_path, delimiter.join("tab") + "\n" + delimiter.join("123") + "\n")
+    assert values(file) == [(2, 1, [2, 3])]
+
+
+def test_quoted_cells(tmp_path: Path) -> None:
+    """Delimiters, quotes and line ends in quotes belong to the cell, and the next row's line number is right."""
+    file, _ = opened(tmp_path, 't,n,a\n1,"x, ""y""",5\n2,"two\nlines",6\n3,5" pipe,7\n4,"z",8\n', columns=("a",))
+    assert values(file) == [(2, 1, [5]), (3, 2, [6]), (5, 3, [7]), (6, 4, [8])]
+
+
+def test_line_separators_of_unicode_end_no_row(tmp_path: Path) -> None:
+    """Only LF, CR LF and CR end a line."""
+    file, _ = opened(tmp_path, 't,n,a\n1,"x\u2028y",5\n2,x\u2028\x0by,6\n"3",\x1cz,7\n', columns=("a",))
+    assert values(file) == [(2, 1, [5]), (3, 2, [6]), (4, 3, [7])]
+
+
+def test_a_quote_without_an_end_spoils_its_line_only(tmp_path: Path) -> None:
+    """The rows behind an opened quote are read, whether another quote follows far below or none at all."""
+    body = "".join(f"{number},{number}\n" for number in range(200))
+    for broken in (f't,a\n0,0\n1,"oops\n{body}', f't,a\n0,0\n1,"oops\n{body}7,"8"\n'):
+        file, _ = opened(tmp_path, broken)
+        assert list(reasons(file)) == [3]
+        assert len(values(file)) >= 200
+
+
+def test_rows_that_cannot_be_read(tmp_path: Path) -> None:
+    """A wrong number of cells, NUL, bytes that are no text, a quote without an end: each its own reason."""
+    body = b"1,2\n" * 20
+    file, _ = opened(tmp_path, b"t,a\n" + body + b'1\n1,2,3\n1,\x002\n1,\xff\n1,"a"b\n"1,2\n3,4\n')
+    assert [row for row in values(file) if row[0] > 21] == [(28, 3, [4])]
+    for line, part in {22: "1 cells", 23: "3 cells; the header has 2", 24: "a: ", 25: "a: ", 26: "a: "}.items():
+        assert part in reasons(file)[line]
+    assert "not CSV" in reasons(file)[27]
+    assert set(reasons(file)) == set(range(22, 28))
+
+
+def test_a_huge_line_is_passed_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A line over the limit is unreadable, its memory bounded, and the next row has its right number and position."""
+    monkeypatch.setattr(row_readers, "LINE_CHARACTERS_MAX", 100)
+    monkeypatch.setattr("edgewater.limits.MIB", 64)
+    content = b"t,a\n0,1\n1," + b"9" * 1000 + b"\n2,3\n"
+    file, _ = opened(tmp_path, content)
+    assert 3 in reasons(file)
+    assert values(file) == [(2, 0, [1]), (4, 2, [3])]
+    assert file.position_of(4) == (len(content), hashlib.sha256(content).hexdigest())
+
+
+@pytest.mark.parametrize(
+    ("name", "end"),
+    [("data.csv", "\n"), ("data.csv", "\r\n"), ("data.csv", "\r"), ("data.jsonl", "\n"), ("data.jsonl", "\r\n")],
+)
+def test_positions_are_ends_of_lines(tmp_path: Path, name: str, end: str) -> None:
+    """A part of the rows ends where its position says; digests are of the bytes before, and lead back to the line."""
+    if name.endswith("csv"):
+        content = 't,a,n\n1,2,\n\n3,4,"four\nfive"\nbad\n6,7,\n'
+    else:
+        content = '{"t":1,"a":2}\n\n{"t":3,"a":4}\nbad\n{"t":6,"a":7}\n'
+    data = content.replace("\n", end).encode()
+    file, _ = opened(tmp_path, data, name, columns=("a",))
+    parts = list(file.parts(1))
+    assert sum(len(part.rows) for part in parts) == 3
+    ends = [file.position_of(part.line) for part in parts]
+    assert ends[-1] == (len(data), hashlib.sha256(data).hexdigest())
+    expected = {offset: hashlib.sha256(data[:offset]).hexdigest() for offset, _ in ends}
+    assert dict(ends) == expected
+    again = ReplayFile(str(tmp_path / name))
+    assert again.digests([*expected, 10_000]) == expected
+    for part, (offset, _) in zip(parts, ends, strict=True):
+        assert again.line_of(offset) == part.line
+        assert not again.goes_on(offset)
+        assert all(row.line <= part.line for row in part.rows)
+
+
+def test_a_line_that_grew_after_it_was_sent(tmp_path: Path) -> None:
+    """A file that ended inside a line goes on in it: that is told; a line end that was added is nothing."""
+    file = ReplayFile(str(written(tmp_path, "t,a\n1,2\n3,45\n6,7\n")))
+    inside, whole = len("t,a\n1,2\n3,4"), len("t,a\n1,2")
+    file.digests([inside, whole])
+    assert (file.line_of(inside), file.goes_on(inside)) == (3, True)
+    assert (file.line_of(whole), file.goes_on(whole)) == (2, False)
+
+
+def test_a_file_that_grows_meanwhile_is_read_up_to_its_old_end(tmp_path: Path) -> None:
+    """What is appended while it is read belongs to the next run."""
+    file, _ = opened(tmp_path, "t,a\n1,2\n3,4\n")
+    with (tmp_path / "data.csv").open("a") as more:
+        more.write("5,6\n")
+    assert values(file) == [(2, 1, [2]), (3, 3, [4])]
+    assert file.position_of(9)[0] == len("t,a\n1,2\n3,4\n")
+
+
+def test_rows_of_json_lines(tmp_path: Path) -> None:
+    """A key that is missing is an empty cell, also when it comes late; true is 1."""
+    text = '{"t": 1, "a": 2.5}\n' * 300 + '{"t": 2, "b": true}\n"x"\n{"t": 3\n{"t": 4, "a": "2"}\n'
+    file, plan = opened(tmp_path, text, "data.ndjson")
+    assert [column.name for column in plan.columns] == ["a", "b"]
+    assert values(file)[-2:] == [(301, 2, [None, 1]), (304, 4, [2, None])]
+    assert set(reasons(file)) == {302, 303}
+
+
+@pytest.mark.slow
+def test_rows_of_parquet(tmp_path: Path) -> None:
+    """Times, numbers and text of a Parquet file; positions are rows, also inside a row group."""
+    pa = pytest.importorskip("pyarrow")
+    pq = pytest.importorskip("pyarrow.parquet")
+    table = pa.table(
+        {
+            "t": pa.array([1_706_702_400_000_000_000 + number for number in range(1000)], pa.timestamp("ns")),
+            "device": pa.array(["a", "b"] * 500).dictionary_encode(),
+            "level": pa.array([None, *range(1, 1000)], pa.int64()),
+            "price": pa.array(["1.50"] * 1000).cast(pa.decimal128(5, 2)),
+        }
+    )
+    pq.write_table(table, tmp_path / "data.parquet", row_group_size=300)
+    file = ReplayFile(str(tmp_path / "data.parquet"))
+    file.plan(Options(time=("t",)))
+    assert [line for line, _, _ in values(file)] == list(range(1, 1001))
+    assert values(file)[1] == (2, 1_706_702_400, [1, 1.5])
+    digest = hashlib.sha256((tmp_path / "data.parquet").read_bytes()).hexdigest()
+    assert file.digests([0, 1000]) == {0: digest, 1000: digest}
+    assert file.position_of(1000) == (1000, digest)
+    assert file.line_of(450) == 450
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "part"),
+    [
+        ("empty.csv", b"", "is empty"),
+        ("blank.csv", b"\n \n\n", "no table"),
+        ("utf16.csv", "t,a\n1,2\n".encode("utf-16"), "iconv"),
+        ("packed.csv", b"\x1f\x8b\x08\0", "is damaged"),
+        ("broken.parquet", b"PAR1....PAR1", "is damaged"),
+        ("array.jsonl", b'[{"t": 1, "a": 2}]\n', "jq -c"),
+        ("none.jsonl", b"hello\nworld\n", "no table"),
+        ("header.csv", b"t,a\n", "no table"),
+    ],
+)
+def test_files_that_cannot_be_replayed(tmp_path: Path, name: str, content: bytes, part: str) -> None:
+    """Each says what is wrong with the file, and what to do."""
+    with pytest.raises(StopError) as caught:
+        opened(tmp_path, content, name)
+    assert part in str(caught.value)
+    assert name in str(caught.value)
+
+
+def test_what_is_no_file(tmp_path: Path) -> None:
+    """Standard input, a folder, a pipe, a name that does not exist: the nearest name is offered."""
+    (tmp_path / "data.csv").write_text("t,a\n1,2\n")
+    os.mkfifo(tmp_path / "pipe.csv")
+    cases = {
+        "-": "standard input",
+        ".": "directory",
+        "pipe.csv": "no regular file",
+        "dta.csv": "data.csv",
+        "a\0b": "read",
+    }
+    for name, part in cases.items():
+        with pytest.raises(EdgewaterError, match=part):
+            ReplayFile(name if name == "-" else str(tmp_path / name))
+
+
+def test_a_code_page_is_read(tmp_path: Path) -> None:
+    """A Latin-1 file is not sent as a heap of dead letters, and its names keep their letters."""
+    file, plan = opened(tmp_path, "t,Wärme\n1,2\n3,4\n".encode("latin1"))
+    assert plan.columns[0].name == "Wärme"
+    assert reasons(file) == {}
+
+
+def test_many_records_with_quotes_stay_fast(tmp_path: Path) -> None:
+    """An opened quote looks ahead no farther than its bound."""
+    file, _ = opened(tmp_path, "t,a\n0,1\n" + '1,"\n' + "2,3\n" * 200 + '4,"\n')
+    assert len(values(file)) == 201
+    assert sorted(reasons(file)) == [3, 204]

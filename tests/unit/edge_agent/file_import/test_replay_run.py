@@ -1,0 +1,26 @@
+"""Files with rows of many devices."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from edge_agent.file_import import replay_run
+from edgewater.errors import StopError
+from tests.kit.replay_world import Site
+
+
+def test_a_file_has_so_many_devices_and_not_one_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Those beyond the lanes come with further readings of the file."""
+    monkeypatch.setattr(replay_run, "LANES_MAX", 2)
+    monkeypatch.setattr(replay_run, "DEVICES_MAX", 3)
+    for devices in (4, 5):
+        site = Site(tmp_path / str(devices), device_column="d", columns=("a",))
+        site.file.parent.mkdir()
+        site.file.write_text("t,d,a\n" + "".join(f"{n},d{n},1\n" for n in range(1, devices + 1)))
+        if devices == 4:
+            assert site.run().devices == 4, "one has a lane, three come later"
+        else:
+            with pytest.raises(StopError, match="more than 3 devices"):
+                site.run()

@@ -1,0 +1,223 @@
+"""The warm parent: forks processes that behave as ones started afresh, and dies with the agent, and they with it."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+import pytest
+
+from edge_agent.functions import fork_server_client as warm_module
+from edge_agent.functions import supervisor as supervisor_module
+from edge_agent.functions.fork_server_client import WarmParent
+from edge_agent.functions.ipc_messages import Batch
+from edge_agent.functions.supervisor import Source, Supervisor, Token
+from edgewater.system.clock import SystemClock
+from tests.kit.processes import ROOT
+from tests.kit.wait import DEADLINE_S, until
+
+TANK = """
+from edge_agent import every
+@every(0.05)
+def tank():
+    return {"level": 1}
+"""
+
+
+@pytest.fixture
+def warm() -> Iterator[WarmParent]:
+    """A warm parent, closed after the test."""
+    found = WarmParent()
+    yield found
+    found.close()
+
+
+def supervised(warm: WarmParent, *paths: Path) -> tuple[Supervisor, list[Batch]]:
+    """A supervisor that starts its functions through the warm parent; the batches that came."""
+    batches: list[Batch] = []
+
+    def submit(token: Token, _function: str, _version: bytes, batch: Batch) -> None:
+        batches.append(batch)
+        supervisor.answer(token, "")
+
+    supervisor = Supervisor(
+        [Source(str(path)) for path in paths],
+        submit,
+        SystemClock(),
+        batch_rows=10,
+        flush_interval_s=0,
+        start=warm.start,
+    )
+    return supervisor, batches
+
+
+def alive(pid: int) -> bool:
+    """Whether a process runs; a zombie does not."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
+def poll_until(supervisor: Supervisor, condition: object, timeout_s: float = DEADLINE_S) -> None:
+    """Poll until the condition holds."""
+
+    def holds() -> bool:
+        supervisor.poll(0.05)
+        return bool(condition())  # type: ignore[operator]  # a function without arguments
+
+    until(holds, timeout_s)
+
+
+def test_functions_run_and_stop(tmp_path: Path, warm: WarmParent) -> None:
+    """Two functions are children of one warm parent in sessions of their own; they send rows and end when asked."""
+    for name in ("one", "two"):
+        (tmp_path / f"{name}.py").write_text(TANK.replace("tank", name))
+    supervisor, batches = supervised(warm, tmp_path / "one.py", tmp_path / "two.py")
+    poll_until(supervisor, lambda: len(batches) > 6)
+    pids = [state["pid"] for state in supervisor.states()]
+    assert all(os.getsid(pid) == pid for pid in pids)
+    assert {Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1] for pid in pids} == {str(warm.pid)}
+    supervisor.stop()
+    poll_until(supervisor, lambda: supervisor.ended)
+    assert not any(alive(pid) for pid in pids)
+    assert supervisor.deserted
+    supervisor.close()
+
+
+def test_exit_statuses(tmp_path: Path, warm: WarmParent) -> None:
+    """What a process ended with is reported: its own status, or the signal."""
+    process, connection = warm.start()
+    connection.close()
+    assert process.wait() == 0
+    process, connection = warm.start()
+    process.kill_group()
+    assert process.wait() == -signal.SIGKILL
+    connection.close()
+    process.kill_group()  # of a process that is no more: nothing happens
+
+
+def test_the_group_is_killed(tmp_path: Path, warm: WarmParent) -> None:
+    """What a function has started ends with it."""
+    (tmp_path / "parent.py").write_text(
+        "import subprocess\nfrom edge_agent import every\n@every(100)\ndef parent():\n"
+        "    child = subprocess.Popen(['sleep', '100'])\n"
+        f"    open({str(tmp_path / 'pid')!r}, 'w').write(str(child.pid))\n"
+    )
+    supervisor, _ = supervised(warm, tmp_path / "parent.py")
+    poll_until(supervisor, lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text())
+    grandchild = int((tmp_path / "pid").read_text())
+    assert alive(grandchild)
+    supervisor.functions[0].kill()
+    until(lambda: not alive(grandchild))
+    supervisor.close()
+
+
+def test_the_warm_parent_is_killed(tmp_path: Path, warm: WarmParent) -> None:
+    """kill -9 of the warm parent ends its children; they are started again through a new one, and rows come again."""
+    (tmp_path / "tank.py").write_text(TANK)
+    supervisor, batches = supervised(warm, tmp_path / "tank.py")
+    poll_until(supervisor, lambda: batches)
+    first, child = warm.pid, supervisor.states()[0]["pid"]
+    os.kill(first, signal.SIGKILL)
+    until(lambda: not alive(child), what="the end of the child")
+    poll_until(
+        supervisor, lambda: supervisor.states()[0]["starts"] == 2 and supervisor.states()[0]["state"] == "running"
+    )
+    seen = len(batches)
+    poll_until(supervisor, lambda: len(batches) > seen)
+    assert warm.pid not in (0, first)
+    supervisor.close()
+
+
+def test_a_warm_parent_that_hangs(warm: WarmParent, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One that does not answer in time is ended, and replaced."""
+    process, connection = warm.start()
+    first = warm.pid
+    os.kill(first, signal.SIGSTOP)
+    assert warm._parent is not None
+    warm._parent.control.settimeout(0.2)
+    other, other_connection = warm.start()
+    assert not alive(first)
+    assert warm.pid not in (0, first)
+    assert process.wait() is None
+    other.kill_group()
+    assert other.wait() == -signal.SIGKILL
+    connection.close()
+    other_connection.close()
+
+
+def test_without_pidfd(warm: WarmParent, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a kernel or a Python without it, each process is started afresh."""
+    monkeypatch.delattr(warm_module.os, "pidfd_open")
+    process, connection = warm.start()
+    assert warm.pid == 0
+    connection.close()
+    assert process.wait() == 0
+
+
+def test_nothing_outlives_the_agent(tmp_path: Path) -> None:
+    """kill -9 of the agent ends the warm parent and a function that is busy for ever."""
+    (tmp_path / "busy.py").write_text(
+        f"import os\nfrom edge_agent import every\n@every(100)\ndef busy():\n"
+        f"    open({str(tmp_path / 'pids')!r}, 'w').write(f'{{os.getppid()}} {{os.getpid()}} ')\n    while True: pass\n"
+    )
+    agent = subprocess.Popen(
+        [sys.executable, "-c", "import sys; from edgewater.cli.main import main; sys.exit(main())", "agent", "run",
+         tmp_path / "busy.py", "--dir", tmp_path / "spool", "--mqtt", "mqtt://127.0.0.1:1"],
+        cwd=ROOT, stderr=subprocess.DEVNULL,
+    )  # fmt: skip
+    try:
+        until(lambda: (tmp_path / "pids").exists() and len((tmp_path / "pids").read_text().split()) == 2)
+        pids = [int(pid) for pid in (tmp_path / "pids").read_text().split()]
+        assert all(alive(pid) for pid in pids)
+    finally:
+        agent.kill()
+        agent.wait()
+    until(lambda: not any(alive(pid) for pid in pids), what="the end of both")
+
+
+def test_every_start_is_a_fork_of_the_same_warm_parent(warm: WarmParent, record_property) -> None:
+    started = [warm.start()]
+    parent = warm.pid
+    times = []
+    for _ in range(10):
+        began_s = time.perf_counter()
+        started.append(warm.start())
+        times.append(time.perf_counter() - began_s)
+    parents = {psutil.Process(process.pid).ppid() for process, _ in started}
+    for process, connection in started:
+        connection.close()
+        process.wait()
+    assert parents == {parent}
+    record_property("function start, median, ms", 1000 * sorted(times)[5])
+
+
+def test_a_further_function_is_small(tmp_path: Path, warm: WarmParent) -> None:
+    """Each further function process has about 2 MB of its own (2.0 to 2.15), where one started afresh has 10."""
+    for name in ("one", "two", "three"):
+        (tmp_path / f"{name}.py").write_text(TANK.replace("tank", name))
+    supervisor, batches = supervised(warm, *(tmp_path / f"{name}.py" for name in ("one", "two", "three")))
+    poll_until(supervisor, lambda: len(batches) > 30)
+    text = Path(f"/proc/{supervisor.states()[2]['pid']}/smaps_rollup").read_text()
+    fields = dict(re.findall(r"^(\w+):\s+(\d+) kB", text, re.MULTILINE))
+    supervisor.close()
+    assert (int(fields["Private_Clean"]) + int(fields["Private_Dirty"])) * 1024 < 2_300_000
+
+
+def test_a_file_that_never_ends_loading(tmp_path: Path, warm: WarmParent, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A file that serves or loops when it is imported is ended after LOAD_PATIENCE_S, and told so."""
+    monkeypatch.setattr(supervisor_module, "LOAD_PATIENCE_S", 0.5)
+    (tmp_path / "loop.py").write_text("while True:\n    pass\n")
+    supervisor, _ = supervised(warm, tmp_path / "loop.py")
+    poll_until(supervisor, lambda: "did not finish loading" in supervisor.states()[0]["last_error"])
+    poll_until(supervisor, lambda: supervisor.functions[0].state == "waiting")
+    assert "__main__" in supervisor.unloadable
+    supervisor.close()

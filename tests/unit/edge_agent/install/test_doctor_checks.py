@@ -1,0 +1,94 @@
+"""What the doctor says of evidence: each trouble is one line that fails, with what fixes it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from edge_agent.install.doctor_checks import BrokerEvidence, Evidence, judge
+
+BROKER = BrokerEvidence(
+    name="broker:8883", host="broker", port=8883, addresses=("10.0.0.5",), resolving="", connecting="", tls=True,
+    handshake="", tls_version="TLSv1.3", tls_days=90.0, session="",
+)  # fmt: skip
+WELL = Evidence(
+    device="pump-7", systemctl="systemctl", unit="edgewater-agent.service", settings="/etc/edgewater/agent.toml",
+    spool="/spool", time_s=1.8e9, program_time_s=1.7e9, synchronized=True, disk_free_bytes=10**10, owner="edgewater",
+    identity="/identity", identity_days=300.0, brokers=(BROKER,), running=True, running_answered=True,
+    spool_bytes=10, spool_bytes_max=10**8,
+)  # fmt: skip
+
+
+def statuses(evidence: Evidence) -> dict[str, str]:
+    """Name -> status of those that are not ok."""
+    return {finding.check: finding.status for finding in judge(evidence) if finding.status != "ok"}
+
+
+def test_a_device_that_is_well_has_nothing_to_fix() -> None:
+    """Every line is ok, and none names a command."""
+    findings = list(judge(WELL))
+    assert [finding.status for finding in findings] == ["ok"] * len(findings)
+    assert {finding.check for finding in findings} == {
+        "clock", "disk", "rights", "name", "network", "TLS", "broker", "identity", "agent", "bridge", "spool",
+    }  # fmt: skip
+    assert not any(finding.fix for finding in findings)
+
+
+@pytest.mark.parametrize(
+    ("changed", "expected"),
+    [
+        ({"bridge_time_s": 1.8e9 + 60}, {"clock": "warn"}),
+        ({"bridge_time_s": 1.8e9 + 86_400}, {"clock": "fail"}),
+        ({"time_s": 0.0}, {"clock": "fail"}),
+        ({"synchronized": False}, {"clock": "warn"}),
+        ({"disk_free_bytes": 10**6}, {"disk": "fail"}),
+        ({"disk_free_bytes": 10**8}, {"disk": "warn"}),
+        ({"disk_problem": "read-only"}, {"disk": "fail"}),
+        ({"rights": ("key.pem: others may read it",)}, {"rights": "fail"}),
+        ({"identity_days": 3.0}, {"identity": "warn"}),
+        ({"identity_days": -1.0}, {"identity": "fail"}),
+        ({"identity_problem": "no key"}, {"identity": "fail"}),
+        ({"running_problem": "function boiler: it fails"}, {"agent": "warn"}),
+        ({"running": False, "running_answered": False}, {"agent": "fail", "bridge": "warn"}),
+        ({"running_answered": False}, {"bridge": "fail"}),
+        ({"spool_problem": "damaged"}, {"spool": "fail"}),
+        ({"spool_bytes": 9 * 10**7}, {"spool": "warn"}),
+        ({"spool_bytes": 10**8}, {"spool": "fail"}),
+        ({"skipped": ("3 batches dropped",)}, {"spool": "warn"}),
+    ],
+)
+def test_each_trouble_is_its_own_line(changed: dict[str, Any], expected: dict[str, str]) -> None:
+    """What is wrong is said once, with a command; the other lines stay ok."""
+    evidence = replace(WELL, **changed)
+    assert statuses(evidence) == expected
+    assert all(finding.fix for finding in judge(evidence) if finding.status != "ok")
+
+
+@pytest.mark.parametrize(
+    ("changed", "last"),
+    [
+        ({"resolving": "unknown"}, "name"),
+        ({"connecting": "refused"}, "network"),
+        ({"handshake": "certificate verify failed"}, "TLS"),
+        ({"session": "not authorized"}, "broker"),
+    ],
+)
+def test_a_way_that_ends_says_where(changed: dict[str, Any], last: str) -> None:
+    """Of the steps to a broker the first that failed is shown, and none behind it is called well."""
+    behind = {"resolving": "connecting", "connecting": "handshake", "handshake": "session", "session": ""}
+    (name,) = changed
+    while name := behind[name]:
+        changed = changed | {name: None}
+    findings = list(judge(replace(WELL, brokers=(replace(BROKER, **changed),))))
+    assert [finding.check for finding in findings if finding.status == "fail"] == [last]
+    shown = [finding.check for finding in findings if finding.check in ("name", "network", "TLS", "broker")]
+    assert shown[-1] == last
+
+
+def test_a_bridge_that_was_asked_and_is_silent() -> None:
+    """Without a running agent the doctor's own hello counts."""
+    alone = replace(WELL, running=False, running_answered=False)
+    assert statuses(replace(alone, brokers=(replace(BROKER, answered=True),))) == {"agent": "fail"}
+    assert statuses(replace(alone, brokers=(replace(BROKER, answered=False),)))["bridge"] == "fail"

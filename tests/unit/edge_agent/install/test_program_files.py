@@ -1,0 +1,40 @@
+"""A version of the agent beside the others."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from edge_agent.install import program_files
+
+
+def test_a_version_has_all_its_files_before_it_has_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All are on the disk by then, readable by everybody; the version that was there is replaced."""
+    source = tmp_path / "source"
+    source.write_text("x = 1")
+    given = SimpleNamespace(version="9", files=lambda part: [(f"{part}/x.py", source)])
+    synced: list[list[str]] = []
+    folder = tmp_path / "program"
+
+    def sync() -> None:
+        synced.append(sorted(path.parent.name for path in folder.rglob("x.py")))
+        assert [path.name for path in folder.iterdir() if path.name[0] != "."] == ["9"] * (len(synced) - 1)
+
+    monkeypatch.setattr(os, "sync", sync)
+    monkeypatch.setattr(program_files, "python_version", lambda _: program_files.THIS_PYTHON)
+    monkeypatch.setattr(program_files, "_compile", lambda *_: None)
+    for _ in range(2):
+        final = program_files.place(cast("Any", given), folder, Path(sys.executable))
+        assert final == folder / "9"
+        assert sorted(path.name for path in folder.iterdir()) == ["9"]
+        files = sorted(final.rglob("x.py"))
+        assert [(path.parent.name, path.read_text()) for path in files] == [
+            (part, "x = 1") for part in program_files.PARTS
+        ]
+        assert {path.stat().st_mode & 0o777 for path in files} == {0o644}
+    assert synced == [[*program_files.PARTS], sorted([*program_files.PARTS] * 2)]

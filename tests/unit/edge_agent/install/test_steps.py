@@ -1,0 +1,252 @@
+"""Plans of installing and removing: what is asked for is checked first, what a person wrote or holds is kept."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import zipfile
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from edge_agent.install import bundle as bundle_module
+from edge_agent.install import install, open_bundle
+from edge_agent.install.bundle import make_bundle
+from edge_agent.install.install import Wanted, check, settings_text
+from edge_agent.install.paths import Layout, user_layout
+from edge_agent.install.program_files import THIS_PYTHON, Program, place, running_program, unpacked_program, write_wheel
+from edge_agent.install.steps import write_file
+from edge_agent.install.uninstall import ask, removal_steps, stop, unsent
+from edge_agent.install.upgrade import program_to
+from edge_agent.settings import AgentSettings
+from edgewater.cli.main import main
+from edgewater.errors import StopError
+from edgewater.settings.loading import load
+from tests.kit.spooled import accepted, batch, open_spool
+
+PLATFORM = {"armv7l": "armv7"}.get(open_bundle.machine(), open_bundle.machine())
+
+
+@pytest.fixture
+def layout(tmp_path: Path) -> Layout:
+    """Of a user with an empty home."""
+    return user_layout({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path / "run")}, os.getuid())
+
+
+@pytest.fixture
+def wanted(layout: Layout) -> Wanted:
+    """The least that one has to say."""
+    return Wanted(device="pump-7", mqtt="mqtt://10.0.0.5", spool=layout.spool, python=Path("/usr/bin/python3"))
+
+
+def test_a_dry_run_does_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Each step is told, in order; the folder stays empty."""
+    root = tmp_path / "root"
+    options = ["--device", "pump-7", "--mqtt", "mqtts://broker", "--token", "abc", "--root", str(root), "--dry-run"]
+    assert main(["agent", "install", *options]) == 0
+    said = capsys.readouterr().out.splitlines()
+    assert len(said) == 7
+    assert all(line.startswith("would ") for line in said)
+    assert f"would write the settings, {root}/etc/edgewater/agent.toml" in said
+    assert not root.exists()
+
+
+@pytest.mark.parametrize(
+    ("changed", "says"),
+    [
+        ({"device": "pump 7"}, "device"),
+        ({"mqtt": "http://broker"}, "is not mqtt://"),
+        ({"token": "abc"}, "write mqtts://"),
+        ({"mqtt": "mqtts://b", "identity": Path("/nowhere")}, "has no certificate.pem"),
+        ({"mqtt": "mqtts://b", "identity": Path("/nowhere"), "token": "abc"}, "give one of them"),
+        ({"spool": Path("spool")}, "no absolute path"),
+        ({"functions": (Path("/nowhere.py"),)}, "nowhere.py"),
+    ],
+)
+def test_what_cannot_work_is_refused_before_the_first_step(
+    wanted: Wanted, layout: Layout, changed: dict[str, object], says: str
+) -> None:
+    """With the value and the next step."""
+    check(wanted, layout)
+    with pytest.raises(StopError, match=says):
+        check(replace(wanted, **changed), layout)  # type: ignore[arg-type]  # one wrong field at a time
+
+
+def test_the_settings_are_what_the_agent_reads(wanted: Wanted, layout: Layout, tmp_path: Path) -> None:
+    """The file loads, gathers writes to flash, and an odd password in a URL survives."""
+    odd = replace(wanted, mqtt='mqtt://user:p"\\ä@10.0.0.5')
+    (tmp_path / "agent.toml").write_text(settings_text(odd, layout))
+    found = load(AgentSettings, "agent", file=tmp_path / "agent.toml", environment={})
+    assert (found.device, found.mqtt, found.dir) == ("pump-7", odd.mqtt, layout.spool)
+    assert found.flush_interval_s == found.spool_commit_interval_s == 10
+
+
+def test_what_a_person_wrote_is_kept(wanted: Wanted, layout: Layout) -> None:
+    """Installed again for the same device and brokers, the file stays; for others it is kept beside the new one."""
+    install._write_settings(wanted, layout, None)
+    edited = layout.settings.read_text() + "batch_rows = 7\n"
+    layout.settings.write_text(edited)
+    install._write_settings(wanted, layout, None)
+    assert layout.settings.read_text() == edited
+    install._write_settings(replace(wanted, mqtt="mqtt://other"), layout, None)
+    assert "mqtt://other" in layout.settings.read_text()
+    assert layout.settings.with_name("agent.toml.before").read_text() == edited
+
+
+def test_an_installation_that_was_cut_off_is_completed(
+    wanted: Wanted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After any of its steps the next try ends with the same files as one that was not disturbed."""
+
+    def placed(program: Program, folder: Path, _python: Path) -> None:
+        (folder / program.version / "bin").mkdir(parents=True, exist_ok=True)
+
+    monkeypatch.setattr(install, "place", placed)
+    found = []
+    for cut in range(6):
+        home = tmp_path / f"home-{cut}"
+        home.mkdir()
+        layout = user_layout({"HOME": str(home), "XDG_RUNTIME_DIR": str(home)}, os.getuid())
+        mine = replace(wanted, spool=layout.spool, start=False)
+        for count in (cut, None):
+            for step in list(install.install_steps(mine, layout, running_program()))[:count]:
+                step.act()
+        found.append(
+            {
+                str(path.relative_to(home)): path.read_text().replace(str(home), "~") if path.is_file() else ""
+                for path in home.rglob("*")
+                if not path.is_symlink()
+            }
+        )
+    assert len(found[0]) > 10
+    assert all(files == found[0] for files in found)
+
+
+def test_rows_that_were_not_sent_need_a_yes(tmp_path: Path) -> None:
+    """They are counted; without a terminal or a yes nothing is removed; an agent that runs is found by its spool."""
+    spool = open_spool(tmp_path)
+    accepted(spool, batch(rows=3), batch(rows=4))
+    with pytest.raises(StopError, match="still runs"):
+        stop(user_layout({"HOME": str(tmp_path)}, 0), tmp_path)
+    spool.close()
+    assert unsent(tmp_path) == (2, 7)
+    with pytest.raises(StopError, match="7 rows in 2 batches"):
+        ask(2, 7, terminal=False)
+    with pytest.raises(StopError, match="nothing was removed"):
+        ask(2, 7, terminal=True, answer=lambda _question: "y")
+    ask(2, 7, terminal=True, answer=lambda _question: "yes")
+
+
+@pytest.fixture(scope="module")
+def bundle(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """For a machine and a Python like these."""
+    return make_bundle(running_program(), PLATFORM, (THIS_PYTHON,), tmp_path_factory.mktemp("bundle"))
+
+
+class TestProgram:
+    @pytest.mark.slow
+    def test_a_bundle_is_the_running_program(self, bundle: Path, tmp_path: Path) -> None:
+        """Unpacked it has the same files with the same content, all three distributions."""
+        unpacked = tmp_path / "unpacked"
+        unpacked.mkdir()
+        open_bundle.unpack(bundle, unpacked, THIS_PYTHON)
+        for part in ("edgewater", "msgspec", "paho-mqtt"):
+            ours = {name: path.read_bytes() for name, path in running_program().files(part) if "RECORD" not in name}
+            theirs = {name: path.read_bytes() for name, path in unpacked_program(unpacked).files(part)}
+            assert ours.items() <= theirs.items()
+            assert len(ours) > 5
+
+    @pytest.mark.slow
+    def test_each_python_has_its_own_wheels(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        """What pip brings for another Python may have the same name as a wheel from here, and other content."""
+
+        name = write_wheel(running_program(), "paho-mqtt", tmp_path).name
+
+        def download(wheel: Path, _tags: object, _python: str, folder: Path, _platform: str) -> None:
+            shutil.copy(wheel, folder)
+            with zipfile.ZipFile(folder / name, "w") as paho:
+                paho.writestr("paho/__init__.py", "other = True")
+
+        monkeypatch.setattr(bundle_module, "_download", download)
+        made = make_bundle(running_program(), PLATFORM, (THIS_PYTHON, "3.99"), tmp_path)
+        for python, other in ((THIS_PYTHON, False), ("3.99", True)):
+            (tmp_path / python).mkdir()
+            open_bundle.unpack(made, tmp_path / python, python)
+            assert ("other" in (tmp_path / python / "paho" / "__init__.py").read_text()) == other
+
+    @pytest.mark.parametrize(("platform", "named"), [("armv7", True), ("aarch64", False)])
+    def test_wheels_that_no_index_has(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, platform: str, named: bool
+    ) -> None:
+        """Where 32-bit ones are is said to who needs them."""
+        said = subprocess.CompletedProcess((), 1, "", "ERROR: No matching distribution found for msgspec")
+        monkeypatch.setattr(bundle_module.subprocess, "run", lambda *_, **__: said)
+        with pytest.raises(StopError, match="PIP_EXTRA_INDEX_URL") as caught:
+            make_bundle(running_program(), platform, ("3.99",), tmp_path)
+        assert ("piwheels.org" in str(caught.value)) is named
+
+    def test_a_bundle_for_others_or_damaged_is_refused(self, bundle: Path, tmp_path: Path) -> None:
+        """With what it is for, and what to do."""
+        with pytest.raises(open_bundle.BundleError, match=r"for Python 3\.\d+, and this is 2\.7"):
+            open_bundle.unpack(bundle, tmp_path, "2.7")
+        data = bytearray(bundle.read_bytes())
+        data[len(data) // 2] ^= 0xFF
+        bundle = tmp_path / "damaged.pyz"
+        bundle.write_bytes(data)
+        with pytest.raises(open_bundle.BundleError, match="copy it again"):
+            open_bundle.unpack(bundle, tmp_path, THIS_PYTHON)
+        with pytest.raises(StopError, match="copy it again"), program_to(str(bundle), tmp_path):
+            pass
+
+    def test_a_program_without_its_libraries_is_refused(self, tmp_path: Path) -> None:
+        """Before anything is put in place."""
+        with pytest.raises(StopError, match="msgspec, paho-mqtt missing"):
+            Program([part for part in running_program()._parts.values() if part.name == "edgewater"])
+
+    def test_another_python_is_refused(self, tmp_path: Path) -> None:
+        """Compiled libraries fit one version only."""
+        python = tmp_path / "python3"
+        python.write_text("#!/bin/sh\necho 3.99\n")
+        python.chmod(0o755)
+        with pytest.raises(StopError, match=r"is Python 3\.99"):
+            place(running_program(), tmp_path / "opt", python)
+
+
+def test_the_doctor_of_no_agent_says_how_to_get_one(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    """Not a traceback, and no half answer."""
+    assert main(["agent", "doctor", "--root", str(tmp_path)]) == 1
+    assert "edgewater agent install" in capsys.readouterr().err
+
+
+def test_a_spool_that_lies_elsewhere_is_removed_with_the_rest(tmp_path: Path) -> None:
+    """What was not to be kept is gone, wherever the settings had put it."""
+    layout = user_layout({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path / "run")}, os.getuid())
+    spool = open_spool(tmp_path / "elsewhere")
+    accepted(spool, batch())
+    spool.close()
+    for step in removal_steps(layout, tmp_path / "elsewhere", keep_data=False):
+        if "spool" in step.says:
+            step.act()
+    assert list((tmp_path / "elsewhere").iterdir()) == []
+
+
+def test_the_program_is_on_the_disk_before_it_takes_its_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else power lost behind an upgrade leaves empty files where the agent was."""
+    order: list[str] = []
+    rename = Path.rename
+    monkeypatch.setattr(os, "sync", lambda: order.append("sync"))
+    monkeypatch.setattr(Path, "rename", lambda path, to: (order.append("rename"), rename(path, to))[1])
+    place(running_program(), tmp_path / "opt", Path(sys.executable))
+    assert order[-2:] == ["sync", "rename"]
+
+
+def test_what_a_killed_installation_half_wrote_is_replaced(tmp_path: Path) -> None:
+    """The next one does not stumble over it."""
+    (tmp_path / ".agent.toml.new").write_text("dev")
+    write_file(tmp_path / "agent.toml", "device = 'pump'", 0o600)
+    assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("agent.toml", "device = 'pump'")]

@@ -1,0 +1,45 @@
+"""The spool's file after an outage, and on systems with an old SQLite."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from edge_agent.spool.spool import SpoolSettings
+from edgewater.errors import StopError
+from edgewater_server.ca import database
+from tests.kit.spooled import accepted, batch, open_spool
+
+
+@pytest.mark.slow
+def test_the_file_shrinks_in_slices(tmp_path: Path) -> None:
+    """What an outage has filled is given back; some room stays for the batches to come."""
+    spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
+    places = accepted(spool, *[batch(pad=400_000) for _ in range(60)])
+    while spool.trim(places[0].epoch, places[-1].seq):
+        pass
+    slices = 1
+    while spool.shrink():
+        slices += 1
+    assert slices > 5
+    path = spool._file.path
+    spool.close()
+    assert 15 << 20 < path.stat().st_size < 18 << 20
+
+
+def test_a_device_needs_no_new_sqlite() -> None:
+    """RHEL 8 has 3.26, Ubuntu 20.04 has 3.31: these words came later."""
+    newer = re.compile(r"\biif\(|sqlite_schema|\bRETURNING\b|\bSTRICT\b|\bMATERIALIZED\b|\bFILTER \(|unixepoch\(")
+    modules = [Path("edge_agent/spool_file.py"), *Path("edge_agent/spool").glob("*.py")]
+    assert len(modules) > 5
+    assert [path for path in modules if newer.search(path.read_text("utf-8"))] == []
+
+
+def test_the_authority_says_that_sqlite_is_too_old(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Before it has made a file."""
+    monkeypatch.setattr(database.sqlite3, "sqlite_version_info", (3, 31, 1))
+    with pytest.raises(StopError, match=r"needs SQLite 3\.35"):
+        database.Store(tmp_path, create=True)
+    assert list(tmp_path.iterdir()) == []

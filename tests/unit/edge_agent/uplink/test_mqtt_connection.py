@@ -1,0 +1,222 @@
+"""The agent's MQTT connection against a broker of a few lines that grants and refuses what the test says."""
+
+from __future__ import annotations
+
+import contextlib
+import queue
+import socket
+import struct
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from edge_agent.functions.mailbox import MESSAGE_BYTES_MAX
+from edge_agent.uplink.mqtt_connection import (
+    PACKET_BYTES_MAX,
+    Connected,
+    Connection,
+    Disconnected,
+    Event,
+    Received,
+    SubscriptionAnswered,
+)
+from edgewater.errors import DecodeError
+from edgewater.protocol.acknowledgements import decode_acknowledgement
+from tests.kit.wait import DEADLINE_S
+
+CONNACK = b"\x20\x02\x00\x00"
+CONNACK_TAKES_3 = b"\x20\x06\x00\x00\x03\x21\x00\x03"
+"""Of MQTT 5, with a Receive Maximum."""
+
+
+class FewLines:
+    """A broker for one client: CONNACK, SUBACK by `refused`, and PUBLISH on demand."""
+
+    def __init__(self, refused: set[str]) -> None:
+        self.refused = refused
+        self.asked: list[str] = []
+        self._server = socket.create_server(("127.0.0.1", 0))
+        self.port = self._server.getsockname()[1]
+        self._client: socket.socket | None = None
+        self._thread = threading.Thread(target=self._serve, daemon=True)
+        self._thread.start()
+
+    def _packet(self, client: socket.socket) -> tuple[int, bytes]:
+        first = client.recv(1)
+        if not first:
+            raise ConnectionError
+        length = shift = 0
+        while True:
+            (byte,) = client.recv(1)
+            length |= (byte & 0x7F) << shift
+            shift += 7
+            if not byte & 0x80:
+                return first[0], client.recv(length, socket.MSG_WAITALL) if length else b""
+
+    def _serve(self) -> None:
+        client, _ = self._server.accept()
+        self._client = client
+        try:
+            while True:
+                kind, body = self._packet(client)
+                if kind == 0x10:
+                    client.sendall(CONNACK)
+                elif kind == 0x82:
+                    (size,) = struct.unpack_from("!H", body, 2)
+                    topic = body[4 : 4 + size].decode()
+                    self.asked.append(topic)
+                    client.sendall(b"\x90\x03" + body[:2] + (b"\x80" if topic in self.refused else b"\x01"))
+        except (OSError, IndexError, ValueError):
+            client.close()
+
+    def publish(self, topic: str, payload: bytes) -> None:
+        """A message, QoS 0."""
+        assert self._client is not None
+        body = struct.pack("!H", len(topic.encode())) + topic.encode() + payload
+        left, length = len(body), bytearray()
+        while not length or left:
+            left, byte = left >> 7, left & 0x7F
+            length.append(byte | (0x80 if left else 0))
+        self._client.sendall(b"\x30" + length + body)
+
+    def close(self) -> None:
+        """End it."""
+        if self._client is not None:
+            with contextlib.suppress(OSError):
+                self._client.shutdown(socket.SHUT_RDWR)
+        self._server.close()
+        self._thread.join(DEADLINE_S)
+
+
+class Bench:
+    """A connection to a broker of a few lines, with what it delivers."""
+
+    def __init__(self, refused: set[str]) -> None:
+        self.broker = FewLines(refused)
+        self.events: queue.Queue[Event] = queue.Queue()
+        self.taken: queue.Queue[tuple[str, bytes, bool, tuple[str, ...]]] = queue.Queue()
+        self.connection = Connection(
+            f"mqtt://127.0.0.1:{self.broker.port}", client_id="c", topic="edgewater/ack/d", queued_bytes_max=1000,
+            deliver=self.events.put, take=lambda *message: self.taken.put(message),
+        )  # fmt: skip
+        self.connection.start()
+
+    def event(self) -> Event:
+        """The next event."""
+        return self.events.get(timeout=DEADLINE_S)
+
+
+@pytest.fixture
+def bench(request: Any) -> Iterator[Bench]:
+    """A connection; the marked topics are refused."""
+    found = Bench(set(getattr(request, "param", ())))
+    yield found
+    found.connection.close()
+    found.broker.close()
+
+
+@pytest.mark.parametrize("bench", [["secret/#"]], indirect=True)
+def test_a_refused_topic_is_no_end_of_the_connection(bench: Bench) -> None:
+    """The answer says which filter, and why; the connection goes on, and other topics too."""
+    assert isinstance(bench.event(), Connected)
+    bench.connection.listen(("secret/#",))
+    bench.connection.listen(("secret/#", "open/+"))
+    bench.connection.listen(("secret/#", "open/+"))
+    answers = [bench.event(), bench.event()]
+    assert all(isinstance(each, SubscriptionAnswered) for each in answers)
+    told = {each.connection.settled(each)[0]: each.refused for each in answers}  # type: ignore[arg-type, union-attr]
+    assert told["open/+"] == ""
+    assert "Unspecified error" in told["secret/#"] or "failure" in told["secret/#"].lower()
+    assert bench.broker.asked == ["edgewater/ack/d", "secret/#", "open/+"]
+    bench.broker.publish("edgewater/ack/d", b"still here")
+    event = bench.event()
+    assert isinstance(event, Received)
+    assert event.payload == b"still here"
+
+
+def test_messages_for_functions_do_not_wait_for_events(bench: Bench) -> None:
+    """What comes on a function's topic goes to `take` at once, and is no event."""
+    assert isinstance(bench.event(), Connected)
+    bench.broker.publish("open/a", b"1")
+    assert bench.taken.get(timeout=DEADLINE_S) == ("open/a", b"1", False, ())
+    assert bench.events.empty()
+
+
+def test_a_message_of_any_size_takes_little_memory(bench: Bench) -> None:
+    """Of 32 MiB the beginning is kept, too long for any function; what is too long for acknowledgements is cut to that;
+    the connection goes on."""
+    assert isinstance(bench.event(), Connected)
+    bench.broker.publish("open/a", bytes(32 << 20))
+    topic, taken, _, _ = bench.taken.get(timeout=DEADLINE_S)
+    assert topic == "open/a"
+    assert MESSAGE_BYTES_MAX < len(taken) <= PACKET_BYTES_MAX + (128 << 10)
+    bench.broker.publish("edgewater/ack/d", bytes(100_000))
+    event = bench.event()
+    assert isinstance(event, Received)
+    with pytest.raises(DecodeError, match="at most 8192"):
+        decode_acknowledgement(event.payload)
+    bench.broker.publish("open/a", b"1")
+    assert bench.taken.get(timeout=DEADLINE_S) == ("open/a", b"1", False, ())
+
+
+@pytest.mark.parametrize("bench", [["edgewater/ack/d"]], indirect=True)
+def test_the_devices_own_topic_refused(bench: Bench) -> None:
+    """Without acknowledgements nothing works: the connection ends and says so."""
+    event = bench.event()
+    assert isinstance(event, Disconnected)
+    assert "subscription to edgewater/ack/d refused" in event.reason
+
+
+@contextlib.contextmanager
+def connected_by_mqtt_5() -> Iterator[tuple[Connection, socket.socket]]:
+    """A connection, and the broker's end of it."""
+    events: queue.Queue[Event] = queue.Queue()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(DEADLINE_S)
+        url = f"mqtt://127.0.0.1:{server.getsockname()[1]}"
+        connection = Connection(url, client_id="c", topic="t", deliver=events.put, queued_bytes_max=10_000, version="5")
+        connection.start()
+        client, _ = server.accept()
+        with client:
+            client.settimeout(DEADLINE_S)
+            client.recv(1000)
+            client.sendall(CONNACK_TAKES_3)
+            message_id = client.recv(1000)[2:4]
+            client.sendall(b"\x90\x04" + message_id + b"\x00\x01")
+            assert isinstance(events.get(timeout=DEADLINE_S), Connected)
+            yield connection, client
+        connection.close()
+
+
+def test_no_more_in_flight_than_the_broker_takes() -> None:
+    """Its Receive Maximum counts from the first message on; the next one goes with a PUBACK."""
+    with connected_by_mqtt_5() as (connection, client):
+        for number in range(10):
+            assert connection.publish("a", b"%d" % number)
+        sent = b""
+        while len(sent) < 3 * 9:
+            sent += client.recv(1000)
+        client.settimeout(0.2)
+        with pytest.raises(TimeoutError):
+            client.recv(1000)
+        client.settimeout(DEADLINE_S)
+        client.sendall(b"\x40\x02" + sent[5:7])
+        assert client.recv(1000)[-1:] == b"3"
+
+
+def test_subscriptions_are_numbered_where_the_broker_can_tell_them_apart() -> None:
+    """By MQTT 5 a SUBSCRIBE has a Subscription Identifier."""
+    with connected_by_mqtt_5() as (connection, client):
+        connection.listen(("open/+",))
+        assert client.recv(1000)[4:] == b"\x02\x0b\x01\x00\x06open/+\x01"
+
+
+def test_after_the_end_nothing_is_asked(bench: Bench) -> None:
+    """A subscription on a connection that has ended does no harm."""
+    assert isinstance(bench.event(), Connected)
+    bench.broker.close()
+    assert isinstance(bench.event(), Disconnected)
+    bench.connection.listen(("late",))
+    assert bench.broker.asked == ["edgewater/ack/d"]

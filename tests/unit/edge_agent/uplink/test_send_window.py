@@ -1,0 +1,496 @@
+"""The uplink's decisions: hello, positions, window, stalls, acknowledgements, closes."""
+
+from __future__ import annotations
+
+import itertools
+import random
+
+import pytest
+
+from edge_agent.uplink.clone_detection import CLONE_AFTER_S, CLONE_GONE_S
+from edge_agent.uplink.reconnect import EXCLUDED_S, PAUSE_MAX_S, Reconnect
+from edge_agent.uplink.send_window import STALL_MAX_S, Read, Uplink, UplinkSettings
+from edgewater import limits
+from edgewater.protocol.acknowledgements import HeldEpoch, Hello, make_acknowledgement, visiting_nonce
+from edgewater.protocol.load_balancing import Endpoint
+
+E1, E2, E3 = 1 << 33, 2 << 33, 3 << 33
+
+
+def uplink(unacked_bytes_max: int = 1000, stall_s: float = 2.0) -> Uplink:
+    """An uplink whose nonces are 1, 2, 3 ..."""
+    numbers = itertools.count(1)
+    settings = UplinkSettings(unacked_bytes_max, stall_s)
+    return Uplink(settings, random.Random(7), lambda: next(numbers).to_bytes(8, "big"))
+
+
+def answer(found: Uplink, hello: Hello, *marks: tuple[int, int], now_s: float = 0.0) -> list[tuple[int, int]]:
+    """The bridge's acknowledgements for the connection of `hello`."""
+    return found.received(make_acknowledgement(hello.nonce, marks, 0), now_s)
+
+
+def send_all(found: Uplink, size: int = 100, now_s: float = 0.0) -> list[tuple[int, int]]:
+    """Send while something is wanted; (epoch, seq) of each."""
+    sent = []
+    while (wanted := found.next_read()) is not None and (wanted.bytes_max >= size or wanted.alone):
+        found.sent(wanted.epoch, wanted.seq, size, now_s)
+        sent.append((wanted.epoch, wanted.seq))
+    return sent
+
+
+class TestHello:
+    def test_it_names_what_is_held(self) -> None:
+        """Each epoch with its first held seq: of an empty one of this opening, the next it will make."""
+        found = uplink()
+        found.hold(E1, 1, acknowledged=4, last_seq=9)
+        found.appended(E2, 1, 1)
+        hello = found.connected(0.0)
+        assert hello.epochs == (HeldEpoch(E1, 5, True), HeldEpoch(E2, 1, True))
+        answer(found, hello, (E1, 4), (E2, 1))
+        assert found.connected(1.0).epochs == (HeldEpoch(E1, 5, True), HeldEpoch(E2, 2, True))
+
+    def test_a_drained_old_epoch_is_named_before_it_is_closed(self) -> None:
+        """Where the log was set back since, the bridge learns what is lost; it is closed when that is recorded."""
+        found = uplink()
+        found.hold(E1, 1, acknowledged=9, last_seq=9)
+        hello = found.connected(0.0)
+        assert hello.epochs == (HeldEpoch(E1, 10, True),)
+        answer(found, hello, (E1, 4))
+        assert found.closable() == []
+        assert found.stalled(60.0) is not None
+        answer(found, hello, (E1, 9))
+        assert found.closable() == [(E1, 9)]
+        assert found.stall_at_s() is None
+
+    def test_each_connection_has_its_own_nonce(self) -> None:
+        """A new connection says another nonce; a stall on the same connection repeats it."""
+        found = uplink()
+        first = found.connected(0.0)
+        again = found.stalled(10.0)
+        assert again is not None
+        assert again.nonce == first.nonce
+        assert found.connected(11.0).nonce != first.nonce
+
+    def test_more_epochs_than_fit(self) -> None:
+        """Epochs of this opening are always named, then the oldest; the others wait."""
+        found = uplink()
+        for number in range(1, 101):
+            found.hold(number << 33, 1, 0, 1)
+        found.hold(1 << 32, 1, 1, 1)
+        found.appended(200 << 33, 1, 1)
+        named = [held.epoch >> 33 for held in found.connected(0.0).epochs]
+        assert named == [*range(1, limits.HELLO_EPOCHS_MAX), 200]
+
+
+class TestSending:
+    def test_nothing_is_sent_before_an_answer(self) -> None:
+        """Neither before a connection nor before a bridge has answered its hello."""
+        found = uplink()
+        found.appended(E1, 1, 1)
+        assert found.next_read() is None
+        found.connected(0.0)
+        assert found.next_read() is None
+
+    def test_sending_goes_on_at_watermark_plus_one(self) -> None:
+        """The first answer to a hello sets the position; what is durable already is reported to be trimmed."""
+        found = uplink()
+        found.hold(E1, 1, acknowledged=0, last_seq=9)
+        hello = found.connected(0.0)
+        assert answer(found, hello, (E1, 6)) == [(E1, 6)]
+        assert send_all(found) == [(E1, 7), (E1, 8), (E1, 9)]
+
+    def test_a_new_epoch_needs_no_answer_of_its_own(self) -> None:
+        """An epoch begun on an answered connection is sent at once: the bridge can only know nothing of it."""
+        found = uplink()
+        answer(found, found.connected(0.0))
+        found.appended(E1, 1, 1)
+        assert send_all(found) == [(E1, 1)]
+
+    def test_a_new_epoch_that_was_sent_needs_an_answer_after_a_reconnect(self) -> None:
+        """What was sent may or may not have arrived: the position is the answer's, not 1."""
+        found = uplink()
+        answer(found, found.connected(0.0))
+        found.appended(E1, 1, 1)
+        send_all(found)
+        hello = found.connected(1.0)
+        answer(found, hello)
+        assert found.next_read() is None
+        assert answer(found, hello, (E1, 1), now_s=1.0) == [(E1, 1)]
+        found.appended(E1, 1, 2)
+        assert send_all(found) == [(E1, 2)]
+
+    def test_the_order_is_priority_then_age_then_seq(self) -> None:
+        """The most important priority first, in it the older epoch, in it the seqs in order."""
+        found = uplink(10_000)
+        found.hold(E1, 2, 0, 1)
+        found.hold(E3, 1, 0, 1)
+        found.hold(E2, 1, 0, 2)
+        answer(found, found.connected(0.0), (E1, 0), (E2, 0), (E3, 0))
+        assert send_all(found) == [(E2, 1), (E2, 2), (E3, 1), (E1, 1)]
+
+    def test_the_window_bounds_unacknowledged_bytes(self) -> None:
+        """No more than unacked_bytes_max are under way; an acknowledgement makes room for as much as it covers."""
+        found = uplink(1000)
+        found.hold(E1, 1, 0, 100)
+        hello = found.connected(0.0)
+        answer(found, hello, (E1, 0))
+        assert len(send_all(found)) == 10
+        assert found.unacked_bytes == 1000
+        answer(found, hello, (E1, 3))
+        assert [seq for _, seq in send_all(found)] == [11, 12, 13]
+
+    def test_one_message_is_always_allowed(self) -> None:
+        """A message larger than the window goes alone, when nothing else is under way."""
+        found = uplink(1000)
+        found.hold(E1, 1, 0, 2)
+        hello = found.connected(0.0)
+        answer(found, hello, (E1, 0))
+        assert found.next_read() == Read(E1, 1, 1000, 4096, True)
+        found.sent(E1, 1, 5000, 0.0)
+        assert found.next_read() is None
+        answer(found, hello, (E1, 1))
+        wanted = found.next_read()
+        assert wanted is not None
+        assert (wanted.seq, wanted.alone) == (2, True)
+
+
+class TestAcknowledgements:
+    def test_an_invitation_is_followed_at_once_and_everything_is_sent_again(self) -> None:
+        """A new bridge has taken up the shard while this one had backed off; what was lost with the old one comes."""
+        found = uplink()
+        found.appended(7, 0, 1)
+        found.appended(7, 0, 2)
+        answer(found, found.connected(0.0), (7, 0))
+        assert send_all(found)
+        for now_s in (3.0, 9.0, 20.0):
+            found.stalled(now_s)
+        due_s = found.stall_at_s()
+        assert due_s is not None
+        assert due_s > 25
+        hello = found.invited(21.0)
+        assert hello is not None
+        assert found.invited(21.5) is None, "another bridge's, just after"
+        due_s = found.stall_at_s()
+        assert due_s is not None
+        assert due_s < 24, "the back-off begins anew"
+        answer(found, hello, (7, 1), now_s=21.6)
+        read = found.next_read()
+        assert read is not None
+        assert (read.epoch, read.seq) == (7, 2)
+        assert found.invited(22.1) is not None
+
+    def test_an_invitation_without_a_connection_is_nothing(self) -> None:
+        """The hello on connect is said anyway."""
+        assert uplink().invited(0.0) is None
+
+    def test_another_nonce_is_ignored(self) -> None:
+        """An acknowledgement that answers another connection moves nothing."""
+        found = uplink()
+        found.hold(E1, 1, 0, 5)
+        found.connected(0.0)
+        assert found.received(make_acknowledgement(b"\xff" * 8, ((E1, 5),), 0), 0.0) == []
+        assert found.next_read() is None
+
+    def test_a_lower_watermark_moves_nothing(self) -> None:
+        """What is trimmed stays trimmed: after a hello a lower acknowledged seq sets the position to the first seq
+        held."""
+        found = uplink()
+        found.hold(E1, 1, acknowledged=4, last_seq=5)
+        hello = found.connected(0.0)
+        assert answer(found, hello, (E1, 2)) == []
+        assert send_all(found) == [(E1, 5)]
+
+    def test_a_watermark_above_all_counts_as_the_last(self) -> None:
+        """An image restored from a backup learns that the original got further: it is drained, no more."""
+        found = uplink()
+        found.hold(E1, 1, 0, 5)
+        assert answer(found, found.connected(0.0), (E1, 50)) == [(E1, 5)]
+        assert found.closable() == [(E1, 5)]
+
+    def test_unknown_epochs_are_ignored(self) -> None:
+        """A bridge may speak of epochs that this device has forgotten, or a clone has made."""
+        found = uplink()
+        assert answer(found, found.connected(0.0), (E3, 7)) == []
+
+    def test_after_a_disconnect_nothing_is_heard(self) -> None:
+        """An acknowledgement of a connection that has ended is late."""
+        found = uplink()
+        found.hold(E1, 1, 0, 5)
+        hello = found.connected(0.0)
+        found.disconnected()
+        assert answer(found, hello, (E1, 5)) == []
+
+
+class TestStalls:
+    def test_an_unanswered_hello_is_repeated_with_back_off(self) -> None:
+        """Without any bridge the pauses double up to the longest, with a jitter of a fifth."""
+        found = uplink(stall_s=2.0)
+        found.connected(0.0)
+        now_s, pauses = 0.0, []
+        for _ in range(8):
+            at_s = found.stall_at_s()
+            assert at_s is not None
+            assert found.stalled(at_s - 0.001) is None
+            assert found.stalled(at_s) is not None
+            pauses.append(at_s - now_s)
+            now_s = at_s
+        for pause, wanted in zip(pauses, [2, 4, 8, 16, 30, 30, 30, 30], strict=True):
+            assert 0.8 * wanted <= pause <= 1.2 * min(wanted, STALL_MAX_S)
+
+    def test_after_a_stall_everything_above_the_watermark_is_sent_again(self) -> None:
+        """No progress for stall_s: hello, and on its answer from acknowledged + 1."""
+        found = uplink(stall_s=2.0)
+        found.hold(E1, 1, 0, 3)
+        hello = found.connected(0.0)
+        answer(found, hello, (E1, 0))
+        assert len(send_all(found)) == 3
+        answer(found, hello, (E1, 1), now_s=1.0)
+        assert found.stalled(2.0) is None
+        assert found.stalled(3.5) is not None
+        assert found.next_read() is None
+        answer(found, hello, (E1, 1), now_s=3.6)
+        assert send_all(found) == [(E1, 2), (E1, 3)]
+        assert found.unacked_bytes == 200
+
+    def test_a_watermark_that_does_not_move_is_no_progress(self) -> None:
+        """A bridge that repeats itself does not keep the device from sending again what was lost."""
+        found = uplink(stall_s=2.0)
+        found.hold(E1, 1, 0, 3)
+        hello = found.connected(0.0)
+        answer(found, hello, (E1, 0))
+        send_all(found)
+        for tenth in range(1, 25):
+            answer(found, hello, (E1, 0), now_s=tenth / 10)
+        assert found.stalled(2.5) is not None
+
+    def test_one_stuck_epoch_does_not_stop_the_others(self) -> None:
+        """Each epoch has its own timer: one that never moves asks ever more rarely, the others go on sending."""
+        found = uplink(10_000, stall_s=2.0)
+        found.hold(E1, 1, 0, 1)
+        hello = found.connected(0.0)
+        answer(found, hello, (E1, 0))
+        send_all(found)
+        hellos = 0
+        for second in range(1, 121):
+            found.appended(E2, 1, second)
+            send_all(found, now_s=float(second))
+            hellos += found.stalled(float(second)) is not None
+            answer(found, hello, (E1, 0), (E2, second), now_s=float(second))
+            assert found.next_read() is None or found.next_read().epoch == E1  # type: ignore[union-attr]
+            send_all(found, now_s=float(second))
+        assert 4 <= hellos <= 10
+
+    def test_idle_there_is_no_timer(self) -> None:
+        """With everything acknowledged nothing is due, however long nothing happens."""
+        found = uplink()
+        hello = found.connected(0.0)
+        answer(found, hello)
+        found.appended(E1, 1, 1)
+        send_all(found)
+        assert found.stall_at_s() is not None
+        answer(found, hello, (E1, 1))
+        assert found.stall_at_s() is None
+        assert found.stalled(1e9) is None
+
+    def test_epochs_left_out_of_a_hello_get_their_turn(self) -> None:
+        """When the first 64 are drained and forgotten, a stall asks for the rest."""
+        found = uplink(1 << 20)
+        numbers = range(1, 101)
+        for number in numbers:
+            found.hold(number << 33, 1, 0, 1)
+        hello: Hello | None = found.connected(0.0)
+        now_s = 0.0
+        drained: set[int] = set()
+        while len(drained) < 100:
+            assert now_s < 60
+            if hello is not None:
+                for held in hello.epochs:
+                    answer(found, hello, (held.epoch, 0), now_s=now_s)
+                for epoch, seq in send_all(found, now_s=now_s):
+                    answer(found, hello, (epoch, seq), now_s=now_s)
+            for epoch, _ in found.closable():
+                drained.add(epoch)
+                found.forget(epoch)
+            now_s += 1.0
+            hello = found.stalled(now_s) or None
+        assert found.closable() == []
+
+
+class TestClose:
+    def test_only_drained_epochs_of_earlier_openings_are_closed(self) -> None:
+        """An epoch of this opening is never closed, an old one when its acknowledged seq is its last seq."""
+        found = uplink()
+        found.hold(E1, 1, 0, 2)
+        found.appended(E2, 1, 1)
+        hello = found.connected(0.0)
+        answer(found, hello, (E1, 1), (E2, 1))
+        assert found.closable() == []
+        answer(found, hello, (E1, 2), (E2, 1))
+        assert found.closable() == [(E1, 2)]
+        found.forget(E1)
+        assert found.closable() == []
+
+    def test_a_close_waits_for_older_epochs_of_which_the_log_has_nothing(self) -> None:
+        """Rows of low priority may wait for a month behind those of a later opening, which must not expire them."""
+        found = uplink()
+        found.hold(E1, 2, 0, 2)
+        found.hold(E2, 0, 0, 1)
+        hello = found.connected(0.0)
+        answer(found, hello, (E1, 0), (E2, 1))
+        assert found.closable() == []
+        answer(found, hello, (E1, 1))
+        assert found.closable() == [(E2, 1)]
+
+    def test_nobody_is_told_before_somebody_listens(self) -> None:
+        """A close sent into a broker without a bridge would be lost: it waits for a first answer."""
+        found = uplink()
+        found.hold(E1, 1, 2, 2)
+        found.connected(0.0)
+        assert found.closable() == []
+
+    def test_forgetting_releases_the_window(self) -> None:
+        """What was under way of a forgotten epoch does not count any more."""
+        found = uplink()
+        found.hold(E1, 1, 0, 3)
+        answer(found, found.connected(0.0), (E1, 0))
+        send_all(found)
+        found.forget(E1)
+        assert found.unacked_bytes == 0
+
+
+class TestReconnect:
+    def test_pauses_before_the_next_try_are_random_and_grow_until_a_bridge_answers(self) -> None:
+        """Else a thousand agents come back in one moment."""
+        found = Reconnect([Endpoint("a")], "round-robin", random.Random(1))
+
+        def pauses() -> list[float]:
+            """The pauses after 9 failures in a row."""
+            found.succeeded("a", 0.0)
+            found_pauses = []
+            for _ in range(9):
+                found.failed("a", 0.0)
+                found_pauses.append(found.next_at_s)
+            return found_pauses
+
+        for failures, spread in enumerate(zip(*(pauses() for _ in range(200)), strict=True)):
+            longest_s = min(PAUSE_MAX_S, 0.4 * 2**failures)
+            assert max(spread) <= longest_s
+            assert min(spread) < longest_s / 4 < longest_s * 3 / 4 < max(spread)
+
+    def test_a_failed_broker_rests(self) -> None:
+        """After a failure the other brokers are tried first, until the rest is over or all have failed."""
+        found = Reconnect([Endpoint("a"), Endpoint("b")], "round-robin", random.Random(1))
+        first = found.choose(0.0)
+        found.failed(first, 0.0)
+        assert {found.choose(1.0) for _ in range(4)} == {"a", "b"} - {first}
+        found.failed("b" if first == "a" else "a", 1.0)
+        assert {found.choose(2.0) for _ in range(4)} == {"a", "b"}
+        assert found.choose(EXCLUDED_S + 0.5) == first
+
+    def test_success_ends_the_back_off(self) -> None:
+        """After an answer through a broker the next failure waits as the first did."""
+        found = Reconnect([Endpoint("a")], "random", random.Random(1))
+        for _ in range(10):
+            found.failed("a", 0.0)
+        found.succeeded("a", 0.0)
+        found.failed("a", 100.0)
+        assert found.next_at_s <= 100.4
+
+    def test_agents_go_back_to_their_broker_spread_over_the_time_allowed(self) -> None:
+        """Those that had to leave try it again within `return_s`, not all at once; one try each time."""
+        moments = []
+        for number in range(200):
+            found = Reconnect([Endpoint("a"), Endpoint("b")], "random", random.Random(number), return_s=100.0)
+            found.failed("a", 0.0)
+            found.succeeded("b", 10.0)
+            assert found.return_to(10.0) == ""
+            moments.append(next(at for at in range(10, 200) if found.return_to(float(at)) == "a"))
+            assert found.return_to(500.0) == "", "once for each time that is due"
+            found.return_failed(500.0)
+            assert found.return_to(600.0) == "a"
+        assert 34 <= min(moments) < 45
+        assert 100 < max(moments) <= 111
+
+    def test_back_at_its_broker_an_agent_stays(self) -> None:
+        """When a bridge answers there. While none does, the tries become rarer."""
+        found = Reconnect([Endpoint("a"), Endpoint("b")], "random", random.Random(1), return_s=100.0)
+        found.failed("a", 0.0)
+        for waits_s in (100.0, 200.0, 400.0):
+            found.succeeded("b", 0.0)
+            assert found.return_to(waits_s / 4 - 1) == ""
+            assert found.return_to(waits_s) == "a"
+            found.returned()
+            found.failed("a", 0.0)
+        found.succeeded("b", 0.0)
+        found.returned()
+        found.succeeded("a", 0.0)
+        assert found.return_to(1e9) == ""
+
+    def test_without_a_time_to_return_an_agent_stays_where_it_is(self) -> None:
+        """`broker_return_s` of 0."""
+        found = Reconnect([Endpoint("a"), Endpoint("b")], "random", random.Random(1), return_s=0.0)
+        found.failed("a", 0.0)
+        found.succeeded("b", 0.0)
+        assert found.return_to(1e9) == ""
+
+    @pytest.mark.parametrize("strategy", ["random", "round-robin", "weighted"])
+    def test_each_strategy_reaches_every_broker(self, strategy: str) -> None:
+        """With any strategy every broker with a weight is chosen sooner or later."""
+        found = Reconnect([Endpoint("a", 3.0), Endpoint("b"), Endpoint("c")], strategy, random.Random(1))
+        assert {found.choose(0.0) for _ in range(100)} == {"a", "b", "c"}
+
+
+class TestCopies:
+    def test_an_image_that_the_original_outran_is_told(self) -> None:
+        """The log has more of an old epoch than the spool ever gave."""
+        found = uplink()
+        found.hold(E1, 1, 0, 5)
+        hello = found.connected(0.0)
+        answer(found, hello, (E1, 5))
+        assert found.copies.problem(0.0) == ""
+        answer(found, hello, (E1, 6))
+        assert "the log has batch 6 of epoch" in found.copies.problem(0.0)
+
+    def test_a_process_that_has_lived_before_is_told(self) -> None:
+        """The log has more of an epoch of this opening than was ever sent; what was sent and has arrived is no sign."""
+        found = uplink()
+        found.appended(E1, 1, 1)
+        found.appended(E1, 1, 2)
+        hello = found.connected(0.0)
+        answer(found, hello, (E1, 0))
+        assert len(send_all(found)) == 2
+        answer(found, hello, (E1, 2))
+        assert (found.undone, found.copies.problem(0.0)) == (False, "")
+        found.appended(E1, 1, 3)
+        answer(found, hello, (E1, 3))
+        assert found.undone
+        assert "this agent has sent 2: a copy of its spool" in found.copies.problem(0.0)
+
+    def test_a_clone_is_told_while_it_is_heard(self) -> None:
+        """Answers to a connection of nobody here, again later than those to a process that has ended."""
+        found = uplink()
+        found.connected(0.0)
+        stranger = make_acknowledgement(b"stranger", [], 0)
+        found.received(stranger, 1.0)
+        assert found.copies.problem(1.0) == ""
+        found.received(stranger, 1.0 + CLONE_AFTER_S)
+        assert "a clone?" in found.copies.problem(5.0)
+        assert found.copies.problem(5.0 + CLONE_GONE_S) == ""
+
+    def test_an_import_for_the_device_is_no_clone(self) -> None:
+        """Its answers come as long as it runs, beside the agent's own."""
+        found = uplink()
+        found.connected(0.0)
+        imported = make_acknowledgement(visiting_nonce(), [], 0)
+        for now_s in (1.0, 20.0):
+            found.received(imported, now_s)
+        assert found.copies.problem(20.0) == ""
+
+    def test_its_own_earlier_connections_are_no_clone(self) -> None:
+        """A late answer to a connection that was lost."""
+        found = uplink()
+        first = found.connected(0.0)
+        found.connected(1.0)
+        for now_s in (2.0, 20.0):
+            answer(found, first, now_s=now_s)
+        assert found.copies.problem(20.0) == ""

@@ -1,0 +1,29 @@
+"""Times of day as people and programs write them."""
+
+from __future__ import annotations
+
+import pytest
+
+from edgewater.file_formats.date_formats import SECOND_US, clock_of
+
+
+@pytest.mark.parametrize(
+    ("text", "time"),
+    [
+        ("8", "08:00:00"), ("8:00", "08:00:00"), ("08.15", "08:15:00"), ("8h30", "08:30:00"), ("0815", "08:15:00"),
+        ("081530", "08:15:30"), ("123", "01:23:00"), ("8 am", "08:00:00"), ("8PM", "20:00:00"), ("12 a.m.", "00:00:00"),
+        ("12:30 pm", "12:30:00"), ("13:00 PM", "13:00:00"), ("24:00", "24:00:00"), ("08:00-09:00", "08:00:00"),
+        ("23:00-00:00", "23:00:00"), ("23:59:60", "24:00:00"),
+    ],
+)  # fmt: skip
+def test_each_way_to_write_a_time_of_day(text: str, time: str) -> None:
+    """Also at midnight and noon."""
+    hour, minute, second = map(int, time.split(":"))
+    assert clock_of(text) == ((hour * 60 + minute) * 60 * SECOND_US + second * SECOND_US, None)
+
+
+@pytest.mark.parametrize("text", ["", "25:00", "24:01", "8:60", "8:00:61", "8 xm", "1234567"])
+def test_what_is_no_time_of_day(text: str) -> None:
+    """One beyond each limit."""
+    with pytest.raises(ValueError, match="no time of day"):
+        clock_of(text)

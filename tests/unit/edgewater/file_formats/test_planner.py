@@ -1,0 +1,475 @@
+"""Files as people have them, each cause with a table of some lines that the test writes."""
+
+import bz2
+import gzip
+import lzma
+import tarfile
+import zipfile
+
+import msgspec
+import pytest
+
+from edgewater import limits
+from edgewater.errors import StopError
+from edgewater.file_formats import Options, Plan, Position, Question, column_profile, plan_of, row_readers
+from edgewater.file_formats.plan_description import time_text
+
+
+def read(path, **options):
+    """The plan, and its readings as (time, device, name, value) in the order of time."""
+    plan = plan_of(path, Options(**options))
+    assert isinstance(plan, Plan), plan.text()
+    return plan, rows_of(plan, path)
+
+
+def rows_of(plan, path, after=None):
+    """The readings behind a position; no row may be rejected."""
+    found = []
+    for batch in plan.rows(path, after):
+        assert not batch.rejected
+        for part in batch.numbers + batch.texts:
+            for ts, code, value in zip(part.ts_us, part.codes, part.values, strict=True):
+                found.append((time_text(ts)[5:16], part.names[code], value))
+    return sorted(found, key=lambda row: (row[0], row[1]))
+
+
+@pytest.fixture
+def saved(tmp_path):
+    """Write a text as a file."""
+
+    def save(text, encoding="utf-8"):
+        path = tmp_path / "file"
+        path.write_bytes(text if isinstance(text, bytes) else text.encode(encoding))
+        return path
+
+    return save
+
+
+TWO = [("03-13 08:00", "t", 21.5), ("03-13 08:15", "t", 21.75)]
+PLAIN = "time,t\n2024-03-13 08:00,21.5\n2024-03-13 08:15,21.75\n"
+
+
+@pytest.mark.parametrize(
+    "times",
+    [
+        ("2024-03-13T08:00:00Z", "2024-03-13T08:15:00Z"),
+        ("2024-03-13T03:00:00-05:00", "2024-03-13T09:15:00+01:00"),
+        ("2024-03-13 03:00:00 EST", "2024-03-13 08:15:00 UTC"),
+        ("13.03.2024 8:00", "13.03.2024 8:15"),
+        ("13.03.2024 08.00", "13.03.2024 08.15"),
+        ("03/13/24 08:00 AM", "03/13/24 08:15 AM"),
+        ("13-Mar-2024 08:00:00", "13-Mar-2024 08:15:00"),
+        ("13. März 2024 08:00", "13. März 2024 08:15"),
+        ("Wed Mar 13 09:00:00 CET 2024", "Wed Mar 13 09:15:00 CET 2024"),
+        ("Wed, 13 Mar 2024 08:00:00 GMT", "Wed, 13 Mar 2024 08:15:00 GMT"),
+        ("2024年3月13日 08:00", "2024年3月13日 08:15"),
+        ("202403130800", "202403130815"),
+        ("20240313T080000Z", "20240313T081500Z"),
+        ("1710316800", "1710317700.0"),
+        ("1710316800000", "1710317700000"),
+        ("1710316800000000000", "1710317700000000000"),
+        ("638459136000000000", "638459145000000000"),
+        ("45364.3333333333", "45364.34375"),
+        ("2024-03-13 08:00-08:15", "2024-03-13 08:15-08:30"),
+    ],
+)
+def test_times_in_many_spellings(saved, times):
+    """One table, whatever program wrote its times."""
+    text = f"time;t\n{times[0]};21.5\n{times[1]};21.75\n"
+    assert read(saved(text))[1] == TWO
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Station 12\nExported by hand\n\ntime,t\n2024-03-13 08:00,21.5\n2024-03-13 08:15,21.75\n",
+        "# Station 12\ntime,t\n2024-03-13 08:00,21.5\n# battery changed\n2024-03-13 08:15,21.75\n",
+        "time,t\n,°C\n2024-03-13 08:00,21.5\n2024-03-13 08:15,21.75\n",
+        "time,t\n2024-03-13 08:00,21.5\ntime,t\n2024-03-13 08:15,21.75\n",
+        'sep=;\n"time";"t"\n"2024-03-13 08:00";"21,5"\n"2024-03-13 08:15";"21,75"\n',
+        "'time'|'t'\n'2024-03-13 08:00'|'21.5'\n'2024-03-13 08:15'|'21.75'\n",
+        "time t\n2024-03-13T08:00 21.5\n2024-03-13T08:15 21.75\n",
+        "time,t\r2024-03-13 08:00,21.5\r2024-03-13 08:15,21.75\r",
+        "time,t,\n2024-03-13 08:00,21.5,\n2024-03-13 08:15,21.75,\n",
+        "time,t\n2024-03-13 08:00,21,5\n2024-03-13 08:15,21,75\n",
+        "year,month,day,hour,minute,t\n2024,3,13,8,0,21.5\n2024,3,13,8,15,21.75\n",
+        "#YY MM DD hh mm t\n#yr mo dy hr mn degC\n2024 03 13 08 00 21.5\n2024 03 13 08 15 21.75\n",
+        "Datum;Uhrzeit;t\n13.03.2024;08:00;21,5\n13.03.2024;08:15;21,75\n",
+        '[{"time":"2024-03-13T08:00Z","t":21.5},\n{"time":"2024-03-13T08:15Z","t":"21.75"}]',
+        '{\n "time": "2024-03-13T08:00Z",\n "t": 21.5\n}\n{\n "time": "2024-03-13T08:15Z",\n "t": 21.75\n}',
+        '{"columns":["time","t"],"data":[[1710316800,21.5],[1710317700,21.75]]}',
+        '[["time","t"],["2024-03-13T08:00Z",21.5],["2024-03-13T08:15Z",21.75]]',
+        "       time       |   t\n------------------+-------\n 2024-03-13 08:00 |  21.5\n 2024-03-13 08:15 | 21.75\n",
+        (
+            "+------------------+-------+\n| time             | t     |\n+------------------+-------+\n"
+            "| 2024-03-13 08:00 |  21.5 |\n| 2024-03-13 08:15 | 21.75 |\n+------------------+-------+\n"
+        ),
+        '{"hourly":{"time":["2024-03-13T08:00","2024-03-13T08:15"],"t":[21.5,21.75]}}',
+        "time,name,value\n2024-03-13 08:00,t,21.5\n2024-03-13 08:15,t,21.75\n2024-03-13 08:20,u,\n",
+    ],
+)
+def test_tables_in_many_layouts(saved, text):
+    """One table, whatever stands around it and between its cells."""
+    assert read(saved(text))[1] == TWO
+
+
+def test_names_below_merged_cells(saved):
+    """A spreadsheet's heading over two columns names neither."""
+    found = read(saved("time;Hall 3;\n;t;u\n2024-03-13 08:00;21.5;1\n2024-03-13 08:15;21.75;2\n"))[1]
+    assert [row for row in found if row[1] != "u"] == TWO
+    assert len(found) == 4
+
+
+def test_days_with_few_digits_are_full_seconds(saved):
+    """A spreadsheet's 8 o'clock is no 07:59:59.97."""
+    path = saved("time;t\n45364.333333;21.5\n45364.343750;21.75\n")
+    plan = read(path, time_unit="days")[0]
+    assert [ts % 60_000_000 for batch in plan.rows(path) for part in batch.numbers for ts in part.ts_us] == [0, 0]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp1252", "latin-1"])
+def test_encodings(saved, encoding):
+    """Names keep their letters."""
+    path = saved("Zeit;Wärme\n2024-03-13 08:00;21,5\n", encoding)
+    assert read(path)[1] == [("03-13 08:00", "Wärme", 21.5)]
+
+
+def test_half_a_character_at_the_end_makes_no_number(saved):
+    """A file is cut anywhere: the last line may say 3 or 3.5."""
+    text = "time,v\n2024-03-13 08:00,1\n2024-03-13 08:01,2\n2024-03-13 08:02,3\n"
+    found = read(saved(text.encode("utf-16")[:-1]))
+    assert found[1] == [("03-13 08:00", "v", 1), ("03-13 08:01", "v", 2), ("03-13 08:02", "v", "3\ufffd")]
+
+
+@pytest.mark.parametrize(
+    ("encoding", "name"),
+    [
+        ("cp1251", "Температура"), ("koi8-r", "Температура"), ("cp850", "Größe"), ("cp1253", "Θερμοκρασία"),
+        ("mac_roman", "T (°C)"), ("cp850", "T (°F)"), ("cp1250", "Průtok"), ("cp1250", "Hőmérséklet"),
+        ("cp1250", "Wilgotność"), ("cp1250", "Výkon"), ("cp1254", "S\u0131cakl\u0131k"), ("cp1252", "Pièce"),
+        ("cp1250", "Příkon"), ("cp1254", "I\u015f\u0131k"), ("cp1253", "Πίεση"),
+        ("cp1252", "Strøm"), ("cp1252", "Umidità"), ("cp1252", "m³/h"), ("shift_jis", "温度"),
+    ],
+)  # fmt: skip
+def test_other_code_pages(saved, encoding, name):
+    """The letters themselves tell the code page."""
+    assert read(saved(f"time;{name}\n2024-03-13 08:00;21,5\n", encoding))[1] == [("03-13 08:00", name, 21.5)]
+
+
+def by_arrow(codec):
+    """Packs as programs do that use Arrow, zstd or lz4."""
+
+    def pack(data):
+        arrow = pytest.importorskip("pyarrow")
+        buffer = arrow.BufferOutputStream()
+        with arrow.CompressedOutputStream(buffer, codec) as stream:
+            stream.write(data)
+        return buffer.getvalue().to_pybytes()
+
+    return pack
+
+
+def test_packed_files(tmp_path, saved):
+    """Packing is seen in the bytes, not in the name."""
+    for pack in (gzip.compress, bz2.compress, lzma.compress, by_arrow("zstd"), by_arrow("lz4")):
+        assert read(saved(pack(PLAIN.encode())))[1] == TWO
+    with zipfile.ZipFile(tmp_path / "z", "w") as archive:
+        archive.writestr("data.csv", PLAIN)
+    assert read(tmp_path / "z")[1] == TWO
+
+
+@pytest.mark.parametrize("mode", ["w", "w:gz"])
+def test_an_archive_is_refused(tmp_path, saved, mode):
+    """Also where it is packed."""
+    archive = tmp_path / "file.tar"
+    with tarfile.open(archive, mode) as tar:
+        tar.add(saved(PLAIN), "a.csv")
+    with pytest.raises(StopError, match="is a tar archive; unpack it first"):
+        plan_of(archive)
+
+
+def test_parquet(tmp_path):
+    """Its types stay what they are: times in UTC, structs as a.b."""
+    pa = pytest.importorskip("pyarrow")
+    pq = pytest.importorskip("pyarrow.parquet")
+    us = pa.array([1710316800000000, 1710317700000000], pa.timestamp("us", "Europe/Berlin"))
+    rows = pa.table({"when": us, "a": [{"b": 21.5}, {"b": None}], "big": [1, 12345678901234567]})
+    pq.write_table(rows, tmp_path / "p")
+    assert read(tmp_path / "p")[1] == [
+        ("03-13 08:00", "a.b", 21.5),
+        ("03-13 08:00", "big", 1.0),
+        ("03-13 08:15", "big", 12345678901234568.0),
+        ("03-13 08:15", "big", "12345678901234567"),
+    ]
+
+
+def test_commas_in_texts_beside_numbers(saved):
+    """Of a cell that was typed as a text the comma is no thousands mark; where it may be one, it is asked."""
+    line = '{"time":"2024-03-13T08:00Z","t":%s}\n{"time":"2024-03-13T08:15Z","t":%s}'
+    assert read(saved(line % ("21.5", '"21,75"')))[1] == TWO
+    question = plan_of(saved(line % ("21.125", '"1,250"')))
+    assert isinstance(question, Question)
+    assert question.answers[1].meaning == "1,250 is 1.250"
+    assert read(saved(line % ("21.125", '"1,250"')), decimal=",")[1][0][2] == 21.125
+
+
+def test_a_workbook_beyond_its_limit_is_refused(tmp_path, monkeypatch):
+    """Its cells are held in memory, and a small ZIP may hold many."""
+    pytest.importorskip("python_calamine")
+    with zipfile.ZipFile(tmp_path / "x.xlsx", "w", zipfile.ZIP_DEFLATED) as archive:
+        archive.writestr("xl/worksheets/sheet1.xml", " " * 3_000_000)
+    monkeypatch.setattr(row_readers, "WORKBOOK_BYTES_MAX", 2 * limits.MIB)
+    with pytest.raises(StopError, match=r"3 MiB of cells; of a spreadsheet 2 are read at most: save its sheets as CSV"):
+        plan_of(tmp_path / "x.xlsx")
+
+
+@pytest.mark.parametrize(
+    ("cells", "values"),
+    [
+        (("980", "1,020"), [980, 1020]),
+        (("1.234,5", "980"), [1234.5, 980]),
+        (("1 234,5", "980,25"), [1234.5, 980.25]),
+        (("1'234.5", "980"), [1234.5, 980]),
+        (("0,125", "1,375"), [0.125, 1.375]),
+        (("980 W", "1.5 kW"), [980, 1500]),
+        (("48 %", "47 %"), [48, 47]),
+        (("(3,50)", "2,25-"), [-3.5, -2.25]),
+        (("\uff12\uff11\uff0e\uff15", "-2e3"), [21.5, -2000]),
+        (("on", "off"), [1, 0]),
+        (("21.5", "n/a"), [21.5]),
+        (("21.5", "-999"), [21.5]),
+        (("-9999.0", "-999"), []),
+        (("\u22121,5", "2,25"), [-1.5, 2.25]),
+        (("00E80000", "00380000"), ["00E80000", "00380000"]),
+        (("idle", "7"), ["idle", 7]),
+    ],
+)
+def test_values_in_many_spellings(saved, cells, values):
+    """All cells of a column decide how each is read."""
+    text = f"time;v\n2024-03-13 08:00;{cells[0]}\n2024-03-13 08:15;{cells[1]}\n"
+    assert [value for _, _, value in read(saved(text))[1]] == values
+
+
+def of_days(name, days):
+    """A table with numbers from 1 on beside each date, up to the day's, and the number again as its value."""
+    return f"date,{name},v\n" + "".join(f"{day},{at},{at}\n" for day in days for at in range(1, days[day] + 1))
+
+
+def three_days(name, count):
+    """The same, of three days with so many numbers."""
+    return of_days(name, dict.fromkeys(("2024-03-13", "2024-03-14", "2024-03-15"), count))
+
+
+@pytest.mark.parametrize(
+    ("text", "options"),
+    [
+        ("t;v\n03/04/2024 08:00;1\n03/05/2024 08:00;2\n", ["--date-order dmy", "--date-order mdy"]),
+        ("time;v\n2024-03-13;21,500\n2024-03-14;21,750\n", ["--decimal .", "--decimal ,"]),
+        ("elapsed_s;v\n0;1\n0.5;2\n", ["--start TIME"]),
+        (
+            "time;Drėgmė\n2024-03-13;1\n".encode("cp1257"),
+            ["--encoding cp1257", "--encoding latin-1"],
+        ),
+        (
+            "Von;Bis;v\n2024-03-13 08:00;2024-03-13 08:15;1\n2024-03-13 08:15;2024-03-13 08:30;1\n",
+            ["--time Von", "--time Bis"],
+        ),
+        ("time;v\n2024-03-13 08:00 CST;1\n", ["--timezone America/Chicago", "--timezone Asia/Shanghai"]),
+        (three_days("hour", 24), ["--interval 60", "--time date --time hour"]),
+        (three_days("x", 24), ["--interval 60", "--time date"]),
+        (three_days("period", 9), ["--interval MINUTES", "--time date"]),
+        ("time,v\n1.71032E+12,1\n1.71032E+12,2\n", ["--time COLUMN", "--time-unit ms"]),
+        ("time;v\n2024-03-13;-999\n2024-03-14;-150\n", ["--missing=-999", "--missing none"]),
+        (
+            "time;room;v\n2024-03-13;a;1\n2024-03-13;b;2\n2024-03-14;a;3\n2024-03-14;b;4\n",
+            ["--device-column room", "--name-column room"],
+        ),
+    ],
+)
+def test_what_two_plans_fit_is_asked(saved, text, options):
+    """Each answer, given with its option, is a plan of its own."""
+    path = saved(text, "latin-1")
+    question = plan_of(path)
+    assert isinstance(question, Question)
+    assert [answer.option for answer in question.answers] == options
+    rows = set()
+    for answer in question.answers:
+        if answer.value:
+            value = tuple(answer.value.split("\n")) if answer.field in {"time", "missing"} else answer.value
+            plan = plan_of(path, Options(**{answer.field: value}))
+            assert isinstance(plan, Plan)
+            batch = next(plan.rows(path))
+            rows.add(str(batch.numbers))
+    assert len(rows) == sum(bool(answer.value) for answer in question.answers)
+
+
+def test_a_late_row_decides_for_all(saved):
+    """The day and month of the first rows are known only from the last one."""
+    days = "".join(f"{day:02}/01/2024 08:00,{day}\n" for day in (1, 2, 3, 4, 13))
+    rows = read(saved("time,v\n" + "01/01/2024 07:00,0\n" * 20_000 + days))[1]
+    assert rows[-1] == ("01-13 08:00", "v", 13)
+
+
+def test_rows_that_go_on_over_midnight_decide(saved):
+    """Hourly rows of three days are not the first hours of three months."""
+    hours = "".join(f"01/{day:02}/2024 {hour:02}:00,1\n" for day in (1, 2, 3) for hour in range(24))
+    plan, _ = read(saved("time,v\n" + hours))
+    assert plan.time.order == "mdy"
+
+
+@pytest.mark.parametrize(("name", "count"), [("Settlement Period", 48), ("Intervall", 96), ("half hour", 48)])
+def test_numbered_intervals_of_a_day(saved, name, count):
+    """Meters write 1 to 48 for the half hours of a day; the day on which clocks go forward has an hour less."""
+    text = of_days(name, {"30/03/2024": count, "31/03/2024": count - count // 24})
+    plan, rows = read(saved(text), timezone="Europe/London")
+    minutes = 1440 // count
+    assert plan.time.interval_us == minutes * 60_000_000
+    assert [row[0] for row in rows[:2]] == ["03-30 00:00", f"03-30 00:{minutes}"]
+    assert rows[-1] == (f"03-31 22:{60 - minutes}", "v", count - count // 24)
+
+
+def test_an_interval_that_a_day_does_not_have_costs_its_row(saved):
+    """Half an hour behind the end of a short day would be the next day's."""
+    path = saved(of_days("period", {"30/03/2024": 48, "31/03/2024": 47}))
+    plan = plan_of(path, Options(timezone="Europe/London"))
+    assert isinstance(plan, Plan)
+    assert [bad.text for batch in plan.rows(path) for bad in batch.rejected] == ["31/03/2024,47,47"]
+
+
+@pytest.mark.parametrize("newest_first", [False, True])
+def test_an_hour_that_comes_twice(saved, newest_first):
+    """The order of rows tells its two times apart, for each device."""
+    local = ["01:30", "02:00", "02:30", "02:00", "02:30", "03:00"]
+    rows = [f"2024-10-27 {time},{device},1\n" for time in local for device in "ab"]
+    path = saved("time,d,v\n" + "".join(reversed(rows) if newest_first else rows))
+    _, found = read(path, timezone="Europe/Berlin", device_column="d")
+    utc = ["26 23:30", "27 00:00", "27 00:30", "27 01:00", "27 01:30", "27 02:00"]
+    assert [row[0][3:] for row in found] == [time for time in utc for _ in "ab"]
+
+
+def test_a_clock_that_keeps_winter_time_is_asked_for(saved):
+    """Its rows stand in the hour that the zone left out in March."""
+    question = plan_of(saved("time,v\n2024-03-31 01:30,1\n2024-03-31 02:30,2\n"), Options(timezone="Europe/Berlin"))
+    assert isinstance(question, Question)
+    assert question.answers[0].option == "--timezone Etc/GMT-1"
+
+
+def test_a_resumed_plan_reads_the_rest(saved):
+    """Plan and position go through JSON, as an import keeps them."""
+    lines = "".join(f"2024-10-27 {at // 60 % 24:02}:{at % 60:02}:00,{at}\n" for at in range(1440))
+    path = saved("remark\n\ntime,v\n" + lines * 20)
+    plan, everything = read(path, timezone="Europe/Berlin")
+    first = next(plan.rows(path))
+    plan = msgspec.json.decode(msgspec.json.encode(plan), type=Plan)
+    position = msgspec.json.decode(msgspec.json.encode(first.position), type=Position)
+    assert 0 < position.row < plan.row_count
+    rest = rows_of(plan, path, position)
+    assert len(rest) == len(everything) - first.rows
+    assert set(rest) <= set(everything)
+
+
+def test_damaged_lines_cost_themselves(saved):
+    """A quote without an end and a line that was cut are told with their lines; the others are read."""
+    path = saved('"time","v"\n"2024-03-13 08:0\n"2024-03-13 08:15","2"\n"2024-03-13 08:30"\n"2024-03-13 08:45","4"\n')
+    plan = plan_of(path)
+    assert isinstance(plan, Plan)
+    batches = list(plan.rows(path))
+    assert [list(part.values) for batch in batches for part in batch.numbers] == [[2.0, 4.0]]
+    assert [bad.row for batch in batches for bad in batch.rejected] == [2, 4]
+
+
+def test_a_bad_time_costs_its_row(saved):
+    """Also in a file of three rows, whether its times are texts or numbers."""
+    for times in (("2024-03-13 08:00", "2024-03-13 08:15"), ("1710316800", "1710317700")):
+        path = saved(f"time,t\n{times[0]},21.5\nyesterday,2\n{times[1]},21.75\n")
+        plan = plan_of(path)
+        assert isinstance(plan, Plan)
+        (batch,) = plan.rows(path)
+        assert [list(part.values) for part in batch.numbers] == [[21.5, 21.75]]
+        assert [bad.text for bad in batch.rejected] == ["yesterday,2"]
+
+
+def test_the_explicit_options_say_the_same(saved):
+    """What a preview shows as a command line gives the same plan."""
+    path = saved("Datum;Uhrzeit;Raum;Wärme\n13.03.2024;08:00;Küche;21,5\n13.03.2024;08:15;Bad;22\n", "cp1252")
+    plan, rows = read(path, device_column="Raum", timezone="Europe/Berlin")
+    words = plan.arguments()
+    options = {}
+    for name, value in zip(words[::2], words[1::2], strict=True):
+        field = name[2:].replace("-", "_")
+        options[field] = (*options.get(field, ()), value) if field == "time" else value
+    assert read(path, **options)[1] == rows
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (b"", "is empty"),
+        ("a,b\n1,2\n", "no column holds times"),
+        ("time,v\n", "no table of values"),
+        (b"%PDF-1.7 ...", "is a PDF"),
+        ("<table><tr><th>time</th></tr></table>", "is a web page"),
+        ('room,host=a t=21.5,state="too warm" 1710316800000000000\n', "line protocol; export it as CSV"),
+        (gzip.compress(PLAIN.encode() * 99, mtime=0)[:60], "is damaged"),
+        ("clock,v\n08:00,1\n08:15,2\n", "times of day"),
+        ("date,00:00,00:30,01:00\n2024-03-13,1,2,3\n2024-03-14,1,2,3\n", "a row for each"),
+    ],
+)
+def test_a_file_without_a_table_is_refused_with_the_reason(saved, text, reason):
+    """The message says what was looked for."""
+    with pytest.raises(StopError, match=reason):
+        plan_of(saved(text))
+
+
+def test_a_packed_archive_is_named(saved):
+    """Its first file's name is no line of a table."""
+    path = saved(gzip.compress(b"a.csv".ljust(257, b"\0") + b"ustar" + bytes(250) + PLAIN.encode()))
+    with pytest.raises(StopError, match="is a tar archive"):
+        plan_of(path)
+
+
+def test_a_long_cell_costs_no_more_than_its_length(saved):
+    """A picture in base64 beside an accent; with time that grows with its square this would end at the time limit."""
+    picture = "iVBORwKGgo" * 6_000
+    lines = [f"2024-03-13 08:{minute},caf\u00e9,{picture},{minute}\n" for minute in (10, 20)]
+    rows = read(saved("".join(["time,note,picture,v\n", *lines]), encoding="latin-1"))[1]
+    assert {10.0, 20.0} < {value for *_, value in rows}
+
+
+def test_a_line_full_of_quotes_is_soon_judged(saved):
+    """Nearly line protocol, with ever more ways to read its quotes."""
+    line = "room state=" + ",state=".join(['"warm"'] * 2_000)
+    with pytest.raises(StopError, match="no table of values"):
+        plan_of(saved(f"{line} soon\n"))
+
+
+def test_values_with_gaps_number_no_intervals(saved):
+    """A column of many whole numbers beside dates is a measurement."""
+    plan = plan_of(saved("date,v\n" + "".join(f"2024-03-{13 + at // 24},{at % 24 * 3}\n" for at in range(48))))
+    assert isinstance(plan, Plan)
+
+
+def test_lists_in_json_are_columns(saved):
+    """Each entry under its number."""
+    lines = [f'{{"time": "2024-03-13T08:{minute}:00Z", "axis": [1.5, {minute}]}}\n' for minute in (10, 25)]
+    assert read(saved("".join(lines)))[1] == [
+        ("03-13 08:10", "axis.0", 1.5), ("03-13 08:10", "axis.1", 10.0),
+        ("03-13 08:25", "axis.0", 1.5), ("03-13 08:25", "axis.1", 25.0),
+    ]  # fmt: skip
+
+
+def test_shapes_beyond_their_number_are_counted_only(monkeypatch):
+    """As many as may be are kept, with an example."""
+    monkeypatch.setattr(column_profile, "SHAPES_MAX", 2)
+    column = column_profile.ColumnSurvey()
+    column.add(["1", "a-b"], [1, 2])
+    column.add(["x y", "2"], [3, 4])
+    assert (len(column.examples), column.other_cells) == (2, 1)
+
+
+def test_an_import_goes_on_in_a_parquet_file_at_the_end_of_a_piece(tmp_path):
+    """The piece that was read is not given again, not even an empty part of it."""
+    pa, pq = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
+    pq.write_table(pa.table({"n": list(range(6))}), tmp_path / "a.parquet")
+    chunks = row_readers.parquet_chunks(tmp_path / "a.parquet", after_row=4, size=2)
+    assert list(chunks) == [(-1, [["n"]]), (4, [["4", "5"]])]

@@ -1,0 +1,57 @@
+"""All sample files beside the checkout, against what each plainly says; skipped where they are absent."""
+
+import json
+import os
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import StopError
+from edgewater.file_formats import Options, Plan, plan_of
+
+SHARED = Path(os.environ.get("EDGEWATER_SHARED") or Path(__file__).parents[5] / "shared") / "inputs"
+EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the expected times are UTC without saying so
+
+
+def samples():
+    """Each file with what it says."""
+    for expected in (SHARED / "expected.json", SHARED / "tables" / "expected.json"):
+        if expected.exists():
+            folder = SHARED / "files" if expected.parent == SHARED else expected.parent
+            for name, wanted in json.loads(expected.read_text()).items():
+                if not name.startswith("map-"):
+                    yield pytest.param(folder / name, wanted, id=name)
+
+
+def micros(text):
+    """Microseconds since 1970."""
+    return (datetime.fromisoformat(text) - EPOCH).total_seconds() * 1e6
+
+
+@pytest.mark.skipif(not SHARED.exists(), reason=f"no sample files at {SHARED}; name them with EDGEWATER_SHARED")
+@pytest.mark.parametrize(("path", "wanted"), list(samples()))
+def test_a_sample_file_gives_what_it_says(path, wanted):
+    """Its readings, or a question where it is ambiguous."""
+    if path.suffix == ".xlsx":
+        pytest.importorskip("python_calamine")
+    options = Options(timezone=wanted.get("timezone", ""), device_column=wanted.get("device_column", ""))
+    try:
+        plan = plan_of(path, options)
+    except StopError as error:
+        pytest.fail(f"refused: {error}")
+    if wanted.get("ask"):
+        assert not isinstance(plan, Plan), plan.explain()
+        return
+    assert isinstance(plan, Plan), plan.text()
+    found, devices = [], set()
+    for batch in plan.rows(path):
+        for part in batch.numbers:
+            devices.add(part.device)
+            found += [
+                (ts, part.names[code], value)
+                for ts, code, value in zip(part.ts_us, part.codes, part.values, strict=True)
+                if part.names[code] not in wanted.get("may_also_have", ())
+            ]
+    assert sorted(found) == sorted((micros(ts), name, value) for ts, name, value in wanted["readings"])
+    assert not wanted.get("devices") or len(devices) == wanted["devices"]

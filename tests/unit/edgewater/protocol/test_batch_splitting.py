@@ -1,0 +1,87 @@
+"""Batches that are larger than a broker takes: cut in the spool, row by row."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from edge_agent.spool.spool import Held, NewBatch, SpoolSettings, read_ledger
+from edgewater.errors import LimitError
+from edgewater.protocol import columns, wire
+from edgewater.protocol.batch_splitting import cut_column
+from edgewater.protocol.batch_to_rows import rows_of_body, values_of
+from tests.kit.spooled import accepted, batch, open_spool
+
+ROWS = 21
+TYPES = [
+    columns.timestamps("ts", list(range(ROWS))),
+    columns.integers("count", [None if row % 4 == 1 else row - 3 for row in range(ROWS)]),
+    columns.floats("value", [row / 2 for row in range(ROWS)]),
+    columns.booleans("open", [None if row % 5 == 2 else row % 3 == 0 for row in range(ROWS)]),
+    columns.strings("text", [None if row % 7 == 3 else f"ü{row}" for row in range(ROWS)]),
+    columns.strings("state", [None if row % 6 == 5 else "on" if row % 9 else "off" for row in range(ROWS)]),
+]
+
+
+@pytest.mark.parametrize("column", TYPES, ids=lambda column: column.name)
+def test_each_part_has_its_rows(column: columns.Column) -> None:
+    """Of every type, at every place, nulls too."""
+    assert {each.type for each in TYPES} == set(columns.TYPES)
+    values = values_of(column)
+    for start in range(ROWS):
+        for end in range(start + 1, ROWS + 1):
+            part = columns.check_column(cut_column(column, start, end))
+            assert values_of(part) == values[start:end]
+
+
+def notes(count: int) -> NewBatch:
+    """Rows with long texts, numbered."""
+    texts = columns.strings("text", [f"{at:05}" * 20 for at in range(count)])
+    return NewBatch("notes", count, wire.encode_columns([columns.timestamps("ts", list(range(count))), texts]))
+
+
+def rows_in(held: Sequence[Held]) -> list[int]:
+    """The numbers of notes in the order of the messages."""
+    found = []
+    for each in held:
+        header, coded = wire.decode_header(each.message)
+        assert (header.rows, header.seq_first) == (each.rows, each.seq_first)
+        if header.stream == "notes":
+            found += [row["ts"] for row in rows_of_body(wire.batch_body(header, coded), header.rows)]
+    return found
+
+
+def test_what_the_brokers_do_not_take_is_accepted_in_parts(tmp_path: Path) -> None:
+    """Together, in the order of rows; opened again, the file says the same. A row that is too large is refused."""
+    settings = SpoolSettings(compress=False, ledger=True)
+    spool = open_spool(tmp_path, settings=settings)
+    spool.message_bytes_max = 40_000
+    (place,) = accepted(spool, notes(1000))
+    assert place.seq == spool.batches == spool.counts.accepted_batches == len(list(read_ledger(tmp_path))) == 4
+    (refused,) = spool.append([batch(pad=50_000)])
+    assert isinstance(refused, LimitError)
+    spool.close()
+    spool = open_spool(tmp_path, settings=settings)
+    held = spool.read(place.epoch, 1, 1 << 30, 100)
+    assert rows_in(held) == list(range(1000))
+    assert max(len(each.message) for each in held) <= 40_000
+    spool.close()
+
+
+def test_a_batch_that_waits_is_cut_in_its_place(tmp_path: Path) -> None:
+    """Its first part stays there, the others come last; what follows it does not change."""
+    settings = SpoolSettings(compress=False, ledger=True)
+    spool = open_spool(tmp_path, settings=settings)
+    accepted(spool, notes(1000), batch(7.0))
+    (epoch,) = spool.epochs()
+    assert not spool.unsent.cut(epoch, 2, 100), "a single row"
+    assert spool.unsent.cut(epoch, 1, 40_000)
+    assert spool.batches == epoch.last_seq == 5
+    spool.close()
+    spool = open_spool(tmp_path, settings=settings)
+    held = spool.read(epoch.epoch, 1, 1 << 30, 100)
+    assert rows_in(held) == list(range(1000))
+    assert [each.rows for each in held] == [250, 1, 250, 250, 250]
+    spool.close()

@@ -1,0 +1,212 @@
+"""A worker whose records were deleted before they were written goes on with what the bridges know."""
+
+from __future__ import annotations
+
+import random
+
+from edgewater.protocol.dedup import Outcome, PartitionDedup
+from edgewater.protocol.names import new_epoch
+from edgewater.protocol.sharding import shard_of
+from edgewater.protocol.wire import (
+    Header,
+    Kind,
+    Reason,
+    encode_batch,
+    encode_close,
+    encode_marker,
+    encode_skip,
+    message_header,
+)
+from stream_jobs.checkpoints.restore import header_of
+from tests.kit.worker_world import ALL_MINE, NOW_US, epoch, readings_message
+
+DEVICE = "pi"
+SHARD = shard_of(DEVICE)
+
+
+def _batch(seq: int, epoch_number: int = 0) -> Header:
+    return message_header(
+        encode_batch(b"", device=DEVICE, epoch=epoch(epoch_number), seq=seq, rows=1, stream="readings", compress=False)
+    )
+
+
+def _any(lot: random.Random) -> Header:
+    first, number = lot.randrange(1, 6), lot.randrange(2)
+    if lot.random() < 0.8:
+        return _batch(first, number)
+    last = first + lot.randrange(3)
+    return message_header(
+        encode_skip(device=DEVICE, epoch=epoch(number), seq_first=first, seq_last=last, reason=Reason.DROPPED)
+    )
+
+
+def _deduplicated(headers: list[Header], dedup: PartitionDedup | None = None) -> PartitionDedup:
+    dedup = dedup or PartitionDedup(0, ALL_MINE)
+    for header in headers:
+        dedup.apply(dedup.next_offset, 1, header, b"\x90")
+    return dedup
+
+
+def _taken(dedup: PartitionDedup, headers: list[Header]) -> list[tuple[int, int]]:
+    """Epoch and seq of all that the dedup state accepts."""
+    verdicts = [(header.epoch, dedup.apply(dedup.next_offset, 1, header)) for header in headers]
+    return [(number, seq) for number, each in verdicts for seq in range(each.seq_first, each.seq_last + 1)]
+
+
+def test_an_epoch_goes_on_behind_a_hole() -> None:
+    """Seqs 2 and 3 are deleted unlanded; 4, which is still there, is the next, and two are told as lost."""
+    dedup, later = _deduplicated([_batch(1)]), _deduplicated([_batch(seq) for seq in range(1, 6)])
+    assert dedup.pass_hole(later, 3, [_batch(4), _batch(5)]) == 2
+    assert dedup.acknowledged(DEVICE, epoch()) == 3
+    assert dedup.apply(3, 1, _batch(4)).outcome is Outcome.ACCEPTED
+
+
+def test_what_came_too_early_and_again_behind_the_hole_is_not_passed_over() -> None:
+    """A copy of 5 lies before 3 and 4 in the log: all of them land."""
+    dedup, later = _deduplicated([_batch(1)]), _deduplicated([_batch(seq) for seq in (1, 2, 5, 3, 4, 5)])
+    assert dedup.pass_hole(later, 2, [_batch(seq) for seq in (5, 3, 4, 5)]) == 1
+    assert dedup.acknowledged(DEVICE, epoch()) == 2
+
+
+def test_a_copy_of_what_is_deleted_does_not_set_its_epoch_back() -> None:
+    """A copy of 1, which is deleted, lies behind 2 to 4: those land, and 1 is told as lost."""
+    dedup, later = _deduplicated([]), _deduplicated([_batch(seq) for seq in (1, 2, 3, 4, 1, 2, 3)])
+    assert dedup.pass_hole(later, 1, [_batch(seq) for seq in (2, 3, 4, 1, 2, 3)]) == 1
+    assert dedup.acknowledged(DEVICE, epoch()) == 1
+
+
+def test_behind_any_hole_the_worker_ends_with_the_bridges_fold(seed: int) -> None:
+    """However often and in whatever order seqs came: what the bridges took behind the hole, the worker takes too, each
+    seq once (a batch that its device dropped later, maybe as skipped)."""
+    lot = random.Random(seed)
+    for _ in range(200):
+        records = [_any(lot) for _ in range(lot.randrange(1, 25))]
+        start = lot.randrange(len(records) + 1)
+        later, bridge = _deduplicated(records), _deduplicated(records[:start])
+        worker = _deduplicated(records[: lot.randrange(start + 1)])
+        worker.pass_hole(later, start, records[start:])
+        worker.next_offset = start
+        wanted, taken = _taken(bridge, records[start:]), _taken(worker, records[start:])
+        assert len(taken) == len(set(taken)), (start, records)
+        assert set(wanted) <= set(taken), (start, records)
+        assert worker.to_bytes() == later.to_bytes(), (start, records)
+
+
+def test_a_skip_record_leads_on() -> None:
+    """A range that is still there counts as what it covers."""
+    skip = message_header(encode_skip(device=DEVICE, epoch=epoch(), seq_first=3, seq_last=6, reason=Reason.DROPPED))
+    dedup, later = _deduplicated([]), _deduplicated([_batch(1), _batch(2), skip, _batch(7)])
+    assert dedup.pass_hole(later, 2, [skip, _batch(7)]) == 2
+    assert dedup.acknowledged(DEVICE, epoch()) == 2
+
+
+def test_an_epoch_that_began_in_the_hole_is_known() -> None:
+    """All of it is deleted: what comes next is accepted."""
+    dedup, later = _deduplicated([_batch(1)]), _deduplicated([_batch(1), _batch(1, 7), _batch(2, 7)])
+    assert dedup.pass_hole(later, 3, []) == 2
+    assert dedup.apply(9, 1, _batch(3, 7)).outcome is Outcome.ACCEPTED
+
+
+def test_a_shard_given_up_in_the_hole_is_not_owned() -> None:
+    """OUT is deleted: the bridges' dedup state says so. One that is still there is deduplicated when it comes."""
+    out = message_header(encode_marker(Kind.OUT, shard=SHARD, table_number=2))
+    later = _deduplicated([_batch(1), out])
+    dedup = _deduplicated([_batch(1)])
+    dedup.pass_hole(later, 2, [])
+    assert not dedup.owns(DEVICE)
+    dedup = _deduplicated([_batch(1)])
+    dedup.pass_hole(later, 1, [out])
+    assert dedup.owns(DEVICE)
+    assert dedup.apply(5, 1, out).outcome is Outcome.MOVED
+
+
+def test_an_out_that_was_repeated_is_void_behind_the_hole_too() -> None:
+    """The OUT that counted is deleted; its repetition is there, with a batch before it that is void."""
+    out = message_header(encode_marker(Kind.OUT, shard=SHARD, table_number=2))
+    later = _deduplicated([_batch(1), out, _batch(2), out])
+    dedup = _deduplicated([_batch(1)])
+    dedup.pass_hole(later, 2, [_batch(2), out])
+    assert dedup.apply(2, 1, _batch(2)).outcome is Outcome.FENCED
+
+
+def test_a_shard_that_comes_behind_the_hole_is_not_owned_before() -> None:
+    """OUT is deleted, IN of a later table is still there: a batch between them is void."""
+    out = message_header(encode_marker(Kind.OUT, shard=SHARD, table_number=2))
+    back = message_header(
+        encode_marker(Kind.IN, shard=SHARD, table_number=3, out_partition=1, out_offset=0, state=b"\x90")
+    )
+    later = _deduplicated([_batch(1), out, _batch(2), back])
+    dedup = _deduplicated([_batch(1)])
+    dedup.pass_hole(later, 2, [_batch(2), back])
+    assert dedup.apply(2, 1, _batch(2)).outcome is Outcome.FENCED
+    assert dedup.apply(3, 1, back, b"\x90").outcome is Outcome.MOVED
+
+
+def test_an_epoch_that_the_bridges_forgot_behind_the_hole_lands() -> None:
+    """The worker was away for more than a month: the epoch was closed and forgotten by records that it has still to
+    read. Behind those it is forgotten here too, and an old copy's batch is expired."""
+    day_ms = 86_400_000
+    close = message_header(encode_close(device=DEVICE, epoch=epoch(), seq_last=3))
+    new = message_header(readings_message(DEVICE, 1, epoch_id=new_epoch(NOW_US + 40 * day_ms * 1000, 1, 0)))
+    records = [(0, _batch(1)), (1, _batch(2)), (1, _batch(3)), (2, close), (40, new), (40, _batch(3))]
+    times = [NOW_US // 1000 + day * day_ms for day, _ in records]
+
+    def taken(dedup: PartitionDedup, start: int) -> list[Outcome]:
+        return [dedup.apply(at, times[at], records[at][1]).outcome for at in range(start, len(records))]
+
+    later = PartitionDedup(0, ALL_MINE)
+    wanted = taken(later, 0)
+    assert wanted[3:] == [Outcome.CLOSED, Outcome.ACCEPTED, Outcome.EXPIRED]
+    for start in range(1, len(records)):
+        worker = PartitionDedup(0, ALL_MINE)
+        worker.pass_hole(later, start, [header for _, header in records[start:]], times[start])
+        assert taken(worker, start) == wanted[start:], start
+
+
+def test_what_was_forgotten_is_not_taken_again_from_a_log_that_was_set_back() -> None:
+    """All of the epoch had been written, it was closed, and a month later forgotten. The log loses its end and is read
+    again: neither a checkpoint of before nor a shard that comes with an older state brings the epoch back."""
+    later_ms = NOW_US // 1000 + 40 * 86_400_000
+    close = message_header(encode_close(device=DEVICE, epoch=epoch(), seq_last=2))
+    new = message_header(readings_message(DEVICE, 1, epoch_id=new_epoch(later_ms * 1000, 1, 0)))
+    records = [_batch(1), _batch(2), close, new]
+    before = PartitionDedup(0, ALL_MINE)
+    for offset, header in enumerate(records[:2]):
+        before.apply(offset, NOW_US // 1000, header)
+    worker = PartitionDedup.from_bytes(before.to_bytes())
+    worker.apply(2, NOW_US // 1000, close)
+    worker.apply(3, later_ms, new)
+    assert worker.forgotten(DEVICE, epoch())
+
+    hole = PartitionDedup.from_bytes(worker.to_bytes())
+    hole.read_again(ALL_MINE)
+    hole.pass_hole(before, 1, records[1:2], NOW_US // 1000)
+    assert hole.apply(1, NOW_US // 1000, _batch(2)).outcome is Outcome.EXPIRED
+
+    marker = encode_marker(
+        Kind.IN, shard=SHARD, table_number=2, out_partition=1, out_offset=9, state=before.shard_state(SHARD)
+    )
+    header, body = header_of(marker)
+    worker.apply(4, later_ms, header, bytes(body))
+    assert worker.owns(DEVICE)
+    assert worker.apply(5, later_ms, _batch(2)).outcome is Outcome.EXPIRED
+
+
+def test_an_open_epoch_as_old_as_a_forgotten_one_moves_along() -> None:
+    """A worker at an IN marker takes over what the lake has of the shard first, and the marker's state then."""
+    later_ms = NOW_US // 1000 + 40 * 86_400_000
+    other = epoch(1)
+    old = PartitionDedup(0, ALL_MINE)
+    old.apply(0, NOW_US // 1000, _batch(1))
+    old.apply(1, NOW_US // 1000, _batch(1, 1))
+    old.apply(2, NOW_US // 1000, message_header(encode_close(device=DEVICE, epoch=other, seq_last=1)))
+    old.apply(3, later_ms, _batch(2))
+    assert old.forgotten(DEVICE, other)
+    new = PartitionDedup(1, ALL_MINE)
+    new.keep_acknowledged(SHARD, old)
+    marker = encode_marker(
+        Kind.IN, shard=SHARD, table_number=2, out_partition=0, out_offset=4, state=old.shard_state(SHARD)
+    )
+    header, body = header_of(marker)
+    new.apply(0, later_ms, header, bytes(body))
+    assert new.apply(1, later_ms, _batch(3)).outcome is Outcome.ACCEPTED

@@ -1,0 +1,70 @@
+"""URLs of MQTT brokers."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from edgewater.errors import SettingsError
+from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_endpoints, parse_mqtt_url
+
+_WORDS = st.text("aB1:@/#?%,;[] é")
+
+
+class TestMqttUrl:
+    @pytest.mark.parametrize(
+        ("url", "address"),
+        [
+            ("mqtt://h", MqttAddress("h", 1883)),
+            ("mqtt://h:77/", MqttAddress("h", 77)),
+            ("MQTTS://h", MqttAddress("h", 8883, tls=True)),
+            ("mqtt://me:a%40b@[::1]:5", MqttAddress("::1", 5, False, "me", "a@b")),
+            ("mqtt://me@h", MqttAddress("h", user="me")),
+            ("mqtt://me:a@[b@h", MqttAddress("h", 1883, False, "me", "a@[b")),
+        ],
+    )
+    def test_scheme_host_port_user_and_password_are_read(self, url: str, address: MqttAddress) -> None:
+        """The port has a default for each scheme; user and password are percent-encoded."""
+        assert parse_mqtt_url(url) == address
+
+    @pytest.mark.parametrize("url", ["", "h:1883", "http://h", "mqtt://", "mqtt://h:0", "mqtt://h:x", "mqtt://h/topic"])
+    def test_what_is_no_url_of_a_broker_is_refused(self, url: str) -> None:
+        """The message quotes it, and says what one looks like."""
+        with pytest.raises(SettingsError, match="is not mqtt://host:port or mqtts://host:port"):
+            parse_mqtt_url(url)
+
+    @pytest.mark.parametrize("password", ["12#secret", "12?secret", "12/secret", "se://cret#", "secret#@"])
+    def test_a_password_that_would_name_another_host_is_refused_with_how_to_write_it(self, password: str) -> None:
+        """Else its beginning becomes the port, and the user the host. The message shows no part of it."""
+        with pytest.raises(SettingsError, match=r"%23 for #, %2F for / and %3F for \?") as raised:
+            parse_mqtt_url(f"mqtt://plant:{password}@h")
+        assert "'mqtt://***@h'" in str(raised.value)
+        assert "plant" not in str(raised.value)
+        assert "cret" not in str(raised.value)
+
+    def test_a_comma_in_a_password_is_refused_with_how_to_write_it(self) -> None:
+        """It separates brokers, so that the password is cut in two."""
+        with pytest.raises(SettingsError, match="a comma within a user or password is written %2C") as raised:
+            parse_mqtt_endpoints("mqtt://me:secret,secret@h", "mqtt")
+        assert "secret" not in str(raised.value)
+
+    @pytest.mark.slow
+    @given(
+        st.builds(
+            MqttAddress,
+            st.sampled_from(["h", "broker.example", "::1", "192.0.2.7"]),
+            st.integers(1, 65_535),
+            st.booleans(),
+            _WORDS,
+            st.none() | _WORDS,
+        )
+    )
+    def test_what_is_written_is_read_as_it_was(self, address: MqttAddress) -> None:
+        """Whatever user and password have in them."""
+        assert parse_mqtt_url(address.url) == address
+
+    def test_for_people_there_is_no_password(self) -> None:
+        """Neither in its text nor in a traceback."""
+        address = MqttAddress("::1", 1, False, "me", "secret")
+        assert str(address) == "mqtt://[::1]:1"
+        assert "secret" not in repr(address)
+        assert address.url == "mqtt://me:secret@[::1]:1"

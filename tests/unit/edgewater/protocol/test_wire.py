@@ -1,0 +1,232 @@
+"""Topics, names, the two messages of the acknowledgement protocol, and golden bytes of the wire format."""
+
+from __future__ import annotations
+
+import zlib
+from array import array
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from edge_agent.functions.ipc_messages import decode_from_function
+from edgewater import limits
+from edgewater.errors import DecodeError, LimitError, RejectError
+from edgewater.protocol import acknowledgements, columns, health_reports, shard_tables, topics, wire
+from edgewater.protocol.dead_letter_records import decode_dead_letter
+from edgewater.protocol.names import EPOCH_MAX, check_device, check_stream, device_name
+from edgewater.protocol.sharding import shard_of
+from stream_jobs.checkpoints.records import decode_checkpoint
+
+GOLDEN = Path(__file__).parents[3] / "golden" / "wire"
+EPOCH = 911_234_005_414_707_205
+CLOSE = partial(wire.encode_close, device="pump-7", epoch=EPOCH, seq_last=7)
+SKIP = partial(wire.encode_skip, device="pump-7", epoch=EPOCH, seq_first=7, seq_last=7, reason=wire.Reason.LOST)
+MARKER = partial(wire.encode_marker, wire.Kind.OUT, shard=7, table_number=7)
+
+
+@pytest.mark.parametrize(
+    ("host", "name"),
+    [
+        ("pump-7.local", "pump-7.local"), ("my host", "my-host"), ("größe", "gr--e"), ("", "device"), ("..", "--"),
+        ("a" * 300, "a" * 128),
+    ],
+)  # fmt: skip
+def test_any_host_has_a_device_name(host: str, name: str) -> None:
+    """What is allowed stays, so that two hosts rarely become one device."""
+    assert check_device(device_name(host)) == name
+
+
+def test_a_topic_carries_the_hash_of_its_device() -> None:
+    """A device's own topics are read back; another shard's number in them is refused."""
+    assert topics.device_of(topics.batch_topic("pi-4")) == ("batch", "pi-4")
+    assert topics.device_of(topics.hello_topic("pi-4")) == ("hello", "pi-4")
+    wrong = (shard_of("pi-4") + 1) % 256
+    with pytest.raises(DecodeError, match=f"names shard '{wrong}'"):
+        topics.device_of(f"edgewater/batch/{wrong}/pi-4")
+
+
+@pytest.mark.parametrize("name", ["", "a b", "a/b", "x" * 129, "ü", "a\n", "..", "#", "+"])
+def test_a_name_that_would_break_a_topic_or_path_is_refused(name: str) -> None:
+    """Wildcards, separators, control characters, dots alone and overlong names."""
+    with pytest.raises(RejectError):
+        check_device(name)
+
+
+def test_a_stream_name_may_be_a_table() -> None:
+    """Letters, digits and underscores, no digit first."""
+    assert check_stream("readings_1m") == "readings_1m"
+    for wrong in ("1m", "a-b", "", "x" * 65):
+        with pytest.raises(RejectError):
+            check_stream(wrong)
+
+
+@pytest.mark.parametrize("kilobyte", [b"\x91" * 1100 + b"\xc0", b"\x81\xa1a" * 1100 + b"\xc0"])
+def test_a_nested_message_is_refused(kilobyte: bytes) -> None:
+    """Arrays or maps in each other, where a newer version may have more fields: it used to end whoever decoded it."""
+    hello = b"\x94\x01\xc4\x08" + bytes(8) + b"\x90"
+    for decode, start in (
+        (acknowledgements.decode_hello, hello),
+        (acknowledgements.decode_acknowledgement, b"\x95" + hello[1:] + b"\x01"),
+        (health_reports.decode_report, b"\x98\x01\x01\x01\x01\x01\xa0\xc2"),
+        (shard_tables.decode_table, b"\x94\x01\x01\x90"),
+        (decode_dead_letter, b"\x97\x01\x01\xa0\xa0\xc4\x00\x01"),
+        (decode_checkpoint, b"\x96\x01\xa0\x01\xc4\x00\x01"),
+        (decode_from_function, b"\x9b\xa6report\x01\x01\x01\xc2\x01\x01\x01\xa0\x01"),
+    ):
+        with pytest.raises(DecodeError, match="recursion"):
+            decode(start + kilobyte)
+
+
+def test_hello_and_watermarks_go_through() -> None:
+    """What one side encodes the other decodes."""
+    hello = acknowledgements.make_hello(b"12345678", (acknowledgements.HeldEpoch(EPOCH, 5, True),))
+    assert acknowledgements.decode_hello(acknowledgements.encode(hello)) == hello
+    answer = acknowledgements.make_acknowledgement(b"12345678", ((EPOCH, 4),), 1_790_000_000_000_000)
+    assert acknowledgements.decode_acknowledgement(acknowledgements.encode(answer)) == answer
+    with pytest.raises(LimitError):
+        acknowledgements.make_hello(b"12345678", (acknowledgements.HeldEpoch(EPOCH, 5, True),) * 65)
+
+
+def golden_messages() -> dict[str, bytes]:
+    """One message of each kind, made from fixed values."""
+    body = wire.encode_columns(
+        [
+            columns.timestamps("ts", array("q", [1_790_000_000_000_000, 1_790_000_000_200_000])),
+            columns.dictionary("name", array("B", [0, 1]), ("cpu_percent", "load_1m")),
+            columns.floats("value", array("d", [12.5, 0.75])),
+            columns.integers("count", [None, -(1 << 63)]),
+            columns.booleans("ok", [True, False]),
+            columns.strings("note", ["grüß", "gott"]),
+        ]
+    )
+    common = {"device": "pi4", "epoch": EPOCH}
+    return {
+        "batch": wire.encode_batch(
+            body,
+            **common,
+            seq=7,
+            rows=2,
+            stream="readings",
+            function="host",
+            function_version=bytes(range(8)),
+            trace=bytes(range(24)),
+            compress=False,
+        ),
+        "skip": wire.encode_skip(
+            **common,
+            seq_first=8,
+            seq_last=9,
+            reason=wire.Reason.DROPPED,
+            skipped=[wire.Skipped(8, "readings", 1000), wire.Skipped(9, "events", 1)],
+        ),
+        "lost": wire.encode_skip(**common, seq_first=10, seq_last=1_000_000, reason=wire.Reason.LOST),
+        "close": wire.encode_close(**common, seq_last=9),
+        "out": wire.encode_marker(wire.Kind.OUT, shard=17, table_number=2),
+        "in": wire.encode_marker(wire.Kind.IN, shard=17, table_number=2, out_offset=99, state=b"\x90"),
+    }
+
+
+@pytest.mark.parametrize("name", ["batch", "skip", "lost", "close", "out", "in"])
+def test_the_wire_format_has_the_bytes_it_was_released_with(name: str) -> None:
+    """Version 1 is what the golden file says, to the byte, and reads back."""
+    message = golden_messages()[name]
+    assert message.hex() == (GOLDEN / f"v1-{name}.hex").read_text().strip()
+    header, body = wire.decode_header(message)
+    if name == "batch":
+        assert [column.name for column in wire.decode_columns(header, body)] == [
+            "ts", "name", "value", "count", "ok", "note",
+        ]  # fmt: skip
+    if name == "skip":
+        assert [item.rows for item in wire.decode_skipped(header, body)] == [1000, 1]
+
+
+def test_a_long_list_of_skipped_seqs_is_small_and_reads_back() -> None:
+    """A device keeps these lists while it is offline: small, so that rows dropped long ago keep their stream."""
+    listed = [wire.Skipped(seq, ("readings", "alarms")[seq % 9 == 0], 20) for seq in range(1, 513)]
+    message = wire.encode_skip(
+        device="pi4", epoch=EPOCH, seq_first=1, seq_last=512, reason=wire.Reason.DROPPED, skipped=listed
+    )
+    assert len(message) < 300
+    assert wire.decode_skipped(*wire.decode_header(message)) == listed
+
+
+def test_a_value_that_fits_no_column_is_an_error_with_the_column() -> None:
+    """Integers beyond 64 bits, lone surrogates, unequal lengths, too many rows, doubled names."""
+    with pytest.raises(LimitError, match="column n value of 9223372036854775808"):
+        columns.integers("n", [1 << 63])
+    with pytest.raises(RejectError, match="surrogate"):
+        columns.strings("s", ["\ud800"])
+    with pytest.raises(RejectError, match="2 rows"):
+        wire.encode_columns([columns.integers("a", [1]), columns.integers("b", [1, 2])])
+    with pytest.raises(LimitError, match="batch rows"):
+        wire.encode_columns([columns.integers("a", array("q", bytes(8 * 65_537)))])
+    with pytest.raises(LimitError, match="batch rows of 0"):
+        wire.encode_columns([])
+    with pytest.raises(RejectError, match="same name"):
+        wire.encode_columns([columns.integers("a", [1]), columns.integers("a", [1])])
+
+
+def test_a_body_that_inflates_beyond_its_header_is_refused() -> None:
+    """A zip bomb costs no more memory than the header declared."""
+    body = bytes(3 * 1024 * 1024)
+    message = wire.encode_batch(body, device="d", epoch=EPOCH, seq=1, rows=1, stream="s")
+    header, sent = wire.decode_header(message)
+    assert header.coding == wire.Coding.ZLIB
+    lying = wire.Header(**{**{f: getattr(header, f) for f in header.__slots__}, "body_raw_bytes": 100})
+    with pytest.raises(DecodeError, match="inflates to another size"):
+        wire.decode_columns(lying, sent)
+
+
+def test_a_body_that_was_cut_and_one_that_was_damaged_are_told_apart() -> None:
+    """By its size and by its checksum."""
+    header, body = wire.decode_header(
+        wire.encode_batch(b"\x91\x01", device="d", epoch=EPOCH, seq=1, rows=1, stream="s")
+    )
+    with pytest.raises(DecodeError, match="body of 1 bytes; its header says 2"):
+        wire.batch_body(header, body[:1])
+    with pytest.raises(DecodeError, match="body checksum does not match"):
+        wire.batch_body(header, memoryview(b"\x91\x02"))
+
+
+def test_names_of_a_received_message_are_checked() -> None:
+    """Whoever may publish writes the header; each name in it goes into tables and onto terminals."""
+    made = wire.encode_batch(b"x", device="pump", epoch=1 << 40, seq=1, rows=1, stream="rows", function="tank")
+    for name in (b"pump", b"rows", b"tank"):
+        size = wire.message_header(made).header_bytes
+        head = made[: size - 4].replace(name, b"a\x1b[m")
+        with pytest.raises(DecodeError):
+            wire.message_header(head + zlib.crc32(head).to_bytes(4, "little") + made[size:])
+
+
+@pytest.mark.parametrize(
+    ("encode", "field", "taken", "refused"),
+    [
+        (CLOSE, "epoch", (1, EPOCH_MAX), (0, EPOCH_MAX + 1)),
+        (CLOSE, "seq_last", (0, 1 << 62), ((1 << 62) + 1,)),
+        (SKIP, "seq_first", (1, 7), (0, 8)),
+        (MARKER, "shard", (0, limits.SHARDS - 1), (limits.SHARDS,)),
+        (MARKER, "table_number", (1,), (0,)),
+    ],
+    ids=["epoch", "seq", "first seq", "shard", "table"],
+)
+def test_each_number_is_taken_at_its_limit_and_refused_beyond(
+    encode: Callable[..., bytes], field: str, taken: tuple[int, ...], refused: tuple[int, ...]
+) -> None:
+    """Also when everything else is as it should be."""
+    for number in taken:
+        wire.message_header(encode(**{field: number}))
+    for number in refused:
+        with pytest.raises(DecodeError):
+            wire.message_header(encode(**{field: number}))
+
+
+def test_a_body_is_taken_at_its_limit_and_refused_beyond() -> None:
+    """Before it is compressed."""
+    encode = partial(
+        wire.encode_batch, device="d", epoch=EPOCH_MAX, seq=1, rows=1, stream="readings", compress=True
+    )  # fmt: skip
+    encode(bytes(limits.BODY_RAW_BYTES_MAX))
+    with pytest.raises(LimitError, match="return fewer rows at once"):
+        encode(bytes(limits.BODY_RAW_BYTES_MAX + 1))

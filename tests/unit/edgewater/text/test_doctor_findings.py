@@ -1,0 +1,21 @@
+"""How findings of the doctors are printed."""
+
+from __future__ import annotations
+
+from edgewater.text.doctor_findings import Finding, shown
+
+FINDINGS = [
+    Finding("clock", "ok", "synchronized"),
+    Finding("identity", "fail", "no key\nat \x1b[2J", "enroll again"),
+]
+
+
+def test_findings_stand_in_columns() -> None:
+    """Status, check, evidence, and the fix below it; what would steer a terminal is escaped."""
+    assert shown(FINDINGS) == [
+        "ok    clock     synchronized",
+        "fail  identity  no key\\nat \\x1b[2J\n                  -> enroll again",
+    ]
+    assert shown(FINDINGS, with_checks=False)[0] == "ok    synchronized"
+    assert shown(FINDINGS[:1]) == ["ok    clock     synchronized"]
+    assert shown([]) == []

@@ -1,0 +1,139 @@
+"""The context by which processes show their certificate: up to date while they run, and clear when it is wrong."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import threading
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import SettingsError
+from edgewater.tls.handshake_errors import explained
+from edgewater.tls.identity import server_context
+from edgewater.tls.identity_files import replace_file
+from edgewater.tls.service_context import checked_name, common_name, context_of
+from edgewater.tls.sockets import secured
+from tests.kit.certificates import Authority
+from tests.kit.wait import DEADLINE_S
+
+
+@pytest.fixture(scope="module")
+def ca() -> Authority:
+    """Whom everybody trusts here."""
+    return Authority()
+
+
+def met(identity: Path, context: ssl.SSLContext, host: str = "127.0.0.1") -> str:
+    """The common name by which a server with `identity` sees whoever connects with `context`."""
+    names: list[str] = []
+    here, there = socket.socketpair()
+
+    def serve() -> None:
+        try:
+            with server_context(identity).wrap_socket(there, server_side=True) as server:
+                names.append(common_name(server.getpeercert()))
+                server.sendall(b"!")
+        except OSError:
+            there.close()
+
+    thread = threading.Thread(target=serve)
+    thread.start()
+    try:
+        with closing(secured(here, context, host, DEADLINE_S)) as client:
+            client.recv(1)
+    finally:
+        thread.join(DEADLINE_S)
+    return names[0]
+
+
+def test_what_is_found_wrong_replaces_nothing(tmp_path: Path) -> None:
+    """It is looked at before it counts, and nothing of it stays."""
+
+    def wrong(file: Path) -> None:
+        raise SettingsError(file.read_text())
+
+    path = tmp_path / "certificate.pem"
+    assert replace_file(path, "good")
+    with pytest.raises(SettingsError, match="bad"):
+        replace_file(path, "bad", check=wrong)
+    assert [(file.name, file.read_text()) for file in tmp_path.iterdir()] == [("certificate.pem", "good")]
+
+
+def test_no_identity_is_no_tls() -> None:
+    """Empty is the default, on one machine."""
+    assert context_of("") is None
+
+
+def test_a_renewed_certificate_is_shown_with_the_next_connection(ca: Authority, tmp_path: Path) -> None:
+    """A context that a library was given once goes on with what is in the folder; half a renewal changes nothing."""
+    log = ca.identity(tmp_path / "log", "service:log")
+    mine = ca.identity(tmp_path / "mine", "service:bridge")
+    context = context_of(str(mine))
+    assert context is not None
+    assert met(log, context) == "service:bridge"
+    certificate = (mine / "certificate.pem").read_bytes()
+    ca.identity(mine, "service:worker")
+    whole = (mine / "certificate.pem").read_bytes()
+    (mine / "certificate.pem").write_bytes(certificate)  # the key is new, its certificate is not there yet
+    assert met(log, context) == "service:bridge"
+    assert context_of(str(mine)) is not None  # nor does it end a process that connects again just now
+    (mine / "certificate.pem").write_bytes(whole)
+    assert met(log, context) == "service:worker"
+
+
+@pytest.mark.parametrize(
+    ("make", "host", "said"),
+    [
+        (
+            lambda ca, folder: ca.identity(folder, "service:log", expired=True),
+            "127.0.0.1",
+            "its certificate has expired",
+        ),
+        (
+            lambda ca, folder: ca.identity(folder, "service:log"),
+            "192.0.2.1",
+            "its certificate does not name this address",
+        ),
+        (lambda ca, folder: ca.identity(folder, "service:log"), "log.lan", "its certificate does not name this host"),
+        (
+            lambda ca, folder: Authority().identity(folder, "service:log", trusts=ca),
+            "127.0.0.1",
+            "its certificate is of an authority that we do not know",
+        ),
+    ],
+    ids=["expired", "another address", "another name", "another authority"],
+)
+def test_what_is_wrong_with_a_server(
+    make: Callable[[Authority, Path], Path], host: str, said: str, ca: Authority, tmp_path: Path
+) -> None:
+    """A client is told in words, and so is whoever starts a server with such a certificate."""
+    log = make(ca, tmp_path / "log")
+    context = context_of(str(ca.identity(tmp_path / "mine", "service:bridge")))
+    assert context is not None
+    with pytest.raises(ssl.SSLError) as found:
+        met(log, context, host)
+    assert explained(found.value).startswith(said)
+    with pytest.raises(SettingsError, match=f"cannot serve at {host}: its certificate "):
+        checked_name(str(log), host)
+
+
+def test_a_server_without_tls(ca: Authority, tmp_path: Path) -> None:
+    """Whether it answers with something else or closes, TLS is what it does not speak."""
+    context = context_of(str(ca.identity(tmp_path / "mine", "service:bridge")))
+    assert context is not None
+    for answer in (b"HTTP/1.1 400 Bad Request\r\n\r\n", b""):
+        here, there = socket.socketpair()
+        there.sendall(answer)
+        there.shutdown(socket.SHUT_WR)
+        with closing(there), pytest.raises(OSError) as found:  # noqa: PT011 - its text is what is tested
+            secured(here, context, "127.0.0.1", 5)
+        assert explained(found.value) == "it speaks no TLS on this port; give both sides an identity, or neither"
+
+
+def test_the_name_of_a_good_identity(ca: Authority, tmp_path: Path) -> None:
+    """As others will see it."""
+    assert checked_name(str(ca.identity(tmp_path, "service:log")), "localhost") == "service:log"

@@ -1,0 +1,228 @@
+"""What leaves: mail and chat for people, servers that hang or talk nonsense, rows of tables, Home Assistant."""
+
+from __future__ import annotations
+
+import base64
+import email
+import email.policy
+import hmac
+import json
+import socket
+import threading
+import time
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pyarrow as pa
+import pytest
+from aiosmtpd.controller import Controller
+
+from edgewater import Job
+from edgewater.cli.main import main
+from edgewater_server.alarms import delivery_queue, result_export
+from edgewater_server.alarms.service import AlarmProcess
+from edgewater_server.alarms.table import mute
+from lake.devices.registry import change
+from stream_jobs.jobs.queries import keep_queries
+from tests.kit.mqtt_client import MqttClient
+from tests.kit.ports import free_port
+from tests.kit.wait import DEADLINE_S, until
+from tests.unit.edgewater_server.alarms.test_service import Stack, readings
+
+HOT = '[[alarms]]\nname = "hot"\nreading = "temperature"\nabove = 80\nto = ["them", "me"]\n'
+FIRE = HOT.replace("hot", "fire").replace("80", "500") + 'severity = "critical"\n'
+
+
+@pytest.fixture(autouse=True)
+def _no_pauses(monkeypatch):
+    monkeypatch.setattr(delivery_queue, "COMPANY_S", 0.0)
+    monkeypatch.setattr(delivery_queue, "_PAUSES", (0.0, 0.0))
+
+
+@pytest.fixture
+def mail():
+    """The settings for a mail server, and the mails that it got."""
+    mails = []
+
+    class Keeper:
+        async def handle_DATA(self, server, session, envelope):  # noqa: N802 - as aiosmtpd calls it
+            mails.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
+            return "250 OK"
+
+    server = Controller(Keeper(), hostname="127.0.0.1", port=free_port(), ready_timeout=DEADLINE_S)
+    server.start()
+    yield f'[mail]\nserver = "127.0.0.1:{server.port}"\nfrom = "a@b.example"\n[to.them]\nmail = "me@b.example"\n', mails
+    server.stop()
+
+
+@pytest.fixture
+def web():
+    """A server that gives its `answer` byte for byte, and keeps headers and bodies in `came`."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self):
+            server.came.append((self.headers, self.rfile.read(int(self.headers["Content-Length"]))))
+            self.wfile.write(server.answer + b"\r\n\r\n")
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.came, server.answer, server.place = [], b"HTTP/1.0 200 OK", f"127.0.0.1:{server.server_port}/hush"
+        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def send(stack, **values):
+    """A value of each device, and a look."""
+    seq = time.monotonic_ns()
+    stack.lake.write({"readings": pa.concat_tables(readings(v, device=d, seq=seq, ago_s=0) for d, v in values.items())})
+    stack.process.look()
+
+
+def test_what_comes_together_is_one_mail(tmp_path, mail) -> None:
+    """A name makes no header."""
+    stack = Stack(tmp_path, HOT + mail[0])
+    change(stack.lake, {name: {"name": f"Süd {name}\r\nBcc: x@b.example"} for name in "ab"}, datetime.now(UTC))
+    send(stack, a=90, b=99)
+    (one,) = mail[1]
+    assert (one["To"], one["Bcc"]) == ("me@b.example", None)
+    assert one["Subject"].startswith("2 alarms: Süd ")
+    assert sorted(line[-24:] for line in one.get_content().splitlines()) == [
+        f"temperature {n}, above 80" for n in (90, 99)
+    ]
+
+
+@pytest.mark.slow
+def test_quiet_hours(tmp_path, mail) -> None:
+    """Let critical ones through; afterwards comes what is true by then."""
+    stack = Stack(tmp_path, f'{HOT}{FIRE}{mail[0]}quiet = "Mon-Sun"\n[alarm]\ntimezone = "UTC"\n')
+    send(stack, a=90, b=600)
+    send(stack, a=20)
+    stack.file.write_text(stack.file.read_text().replace("quiet =", "#"))
+    stack.process.look()
+    assert [[line.split()[0] for line in one.get_content().splitlines()] for one in mail[1]] == [
+        ["[critical]"],
+        ["b:", "Over:"],
+    ]
+
+
+@pytest.mark.slow
+def test_muted_and_few_an_hour(tmp_path, mail) -> None:
+    """Little things do not use up what critical ones need."""
+    stack = Stack(tmp_path, f"{HOT}{FIRE}{mail[0]}per_hour = 2\n")
+    send(stack, a=90)
+    mute(stack.lake, 1, 3600)
+    for values in ({"a": 20}, {"b": 90}, {"c": 90}, {"c": 600}):
+        send(stack, **values)
+    assert [one["Subject"].split()[0] for one in mail[1]] == ["a:", "b:", "[critical]"]
+
+
+@pytest.mark.slow
+def test_chat(tmp_path, web, caplog) -> None:
+    """Follows no redirect, mentions nobody, and keeps its address to itself."""
+    stack = Stack(tmp_path, f'{HOT}[to.them]\nchat = "json://{web.place}"\n')
+    web.answer = b"HTTP/1.0 307 There\r\nLocation: /elsewhere"
+    send(stack, **{"@everyone": 90})
+    ((_, body),) = web.came
+    assert json.loads(body)["message"] == "@\u200beveryone: temperature 90, above 80"
+    assert "hush" not in caplog.text + stack.process.fields()["waiting_for"]
+    web.answer = b"HTTP/1.0 200 OK"
+    stack.process.look()
+    assert (len(web.came), stack.process.fields()["messages_waiting"]) == (2, 0)
+
+
+def test_a_signed_webhook_in_its_own_form(tmp_path, web, monkeypatch) -> None:
+    """As a library for Standard Webhooks checks it."""
+    monkeypatch.setenv("KEY", "whsec_" + base64.b64encode(b"k" * 24).decode())
+    to = f'[to.them]\nhttp = "http://{web.place}"\nsecret = "env:KEY"\njson = {{ who = ["{{device}}"], room = 2 }}\n'
+    send(Stack(tmp_path, HOT + to), **{'"a"': 90})
+    ((head, body),) = web.came
+    signed = hmac.digest(b"k" * 24, f"{head['webhook-id']}.{head['webhook-timestamp']}.".encode() + body, "sha256")
+    assert head["webhook-signature"] == f"v1,{base64.b64encode(signed).decode()}"
+    assert json.loads(body) == {"who": ['"a"'], "room": 2}
+
+
+@pytest.mark.slow
+def test_a_server_that_talks_nonsense_for_long(tmp_path, web) -> None:
+    """Gets what still matters afterwards, and is left alone for as long as it asks."""
+    stack = Stack(tmp_path, f'{HOT}[to.them]\nhttp = "http://{web.place}"\nkeep = "1ms"\n')
+    web.answer = b"\xff what is /hush?"
+    for values in ({"a": 90}, {"b": 90}, {"c": 90}, {"b": 20}):
+        send(stack, **values)
+    assert stack.process.fields()["waiting_for"] == "[to.them]: it cannot be spoken to (BadStatusLine)"
+    web.came, web.answer = [], b"HTTP/1.0 200 OK"
+    stack.process.look()
+    web.answer = b"HTTP/1.0 429 Slow\r\nRetry-After: 600"
+    send(stack, d=90)
+    stack.process.look()
+    assert [json.loads(body)["device"] for _, body in web.came] == ["a", "c", "d"]
+
+
+def test_a_server_that_hangs_holds_up_nobody(tmp_path) -> None:
+    """The other receiver has it while that try still waits."""
+    with socket.create_server(("127.0.0.1", 0)) as deaf:
+        stack = Stack(tmp_path, f'{HOT}[to.them]\nhttp = "http://127.0.0.1:{deaf.getsockname()[1]}"\n')
+        stack.lake.write({"readings": readings(90)})
+        AlarmProcess.look(stack.process)
+        until(stack.texts, what="the other receiver")
+        assert stack.process._sender._queues["them"].trying.is_alive()
+    stack.process.close(DEADLINE_S)
+
+
+def test_rows_of_a_table(tmp_path, monkeypatch) -> None:
+    """Each once and in order, although files are merged, a column comes, and the process is started again."""
+    monkeypatch.setattr(result_export, "ROWS_MAX", 3)
+    stack = Stack(tmp_path, '[[results]]\ntable = "made"\nwhere = "n != 4"\nto = "me"\n')
+    for number in range(10):
+        stack.lake.write({"made": pa.table({"n": [number], **({"more": [float("nan")]} if number == 9 else {})})})
+        if number == 5:
+            stack.process.look()
+            stack.process.look()
+            stack.process.close()
+    maintenance = stack.lake.maintenance()
+    assert any("merged" in step for step in iter(maintenance.step, None))
+    stack.process = stack.started()
+    for _ in range(3):
+        stack.process.look()
+    rows = [json.loads(line)["row"] for line in stack.told.read_text().splitlines()]
+    assert [row["n"] for row in rows] == [0, 1, 2, 3, 5, 6, 7, 8, 9]
+    assert rows[-1]["more"] == "NaN"
+
+
+def test_rows_of_a_query(tmp_path) -> None:
+    """A result that changes comes again."""
+    stack, job = Stack(tmp_path, '[[results]]\ntable = "sums"\nto = "me"\n'), Job("sums")
+    job.sql("sums", "SELECT device, sum(value) AS total FROM readings GROUP BY ALL")
+    keep_queries(stack.lake, job)
+    send(stack, a=1, b=2)
+    send(stack, a=4)
+    assert [json.loads(line)["row"]["total"] for line in stack.told.read_text().splitlines()] == [1, 2, 5]
+
+
+def test_home_assistant(tmp_path, embedded_mqtt) -> None:
+    """Finds the chosen devices, whenever it starts."""
+    stack = Stack(tmp_path, f'[home_assistant]\nserver = "{embedded_mqtt.url}"\nsite = "north"\n')
+    change(stack.lake, {"a": {"name": "Boiler", "site": "north", "temperature.unit": "°C"}}, datetime.now(UTC))
+    send(stack, a=71.5, b=3)
+    with MqttClient(embedded_mqtt.host, embedded_mqtt.port, "home") as home:
+        home.subscribe("homeassistant/sensor/+/+")
+        until(lambda: len(home.received) >= 2, what="a sensor and its state")
+    (topic, content), state = sorted(home.received)
+    config = json.loads(content)
+    assert topic == f"homeassistant/sensor/{config['unique_id']}/config"
+    assert (config["device"]["name"], config["name"], config["unit_of_measurement"]) == ("Boiler", "temperature", "°C")
+    assert state == (config["state_topic"], b"71.5")
+
+
+def test_units_in_answers(tmp_path, capsys) -> None:
+    """In tables for people, where there is no doubt; never in CSV."""
+    stack = Stack(tmp_path, HOT.replace('"them", ', ""))
+    change(stack.lake, {"*": {"temperature.unit": "K"}, "b": {"temperature.unit": "F"}}, datetime.now(UTC))
+    send(stack, a=1, b=2)
+
+    def answer(*words):
+        assert main(["query", *words, "--dir", str(tmp_path)]) == 0
+        return " ".join(capsys.readouterr().out.split())
+
+    assert "a temperature 1 K b temperature 2 F" in answer("SELECT device, name, value FROM readings ORDER BY 1")
+    assert "temperature (F)" in answer("FROM wide WHERE device = 'b'")
+    assert "temperature (" not in answer("FROM wide") + answer("FROM wide WHERE device = 'b'", "--format", "csv")

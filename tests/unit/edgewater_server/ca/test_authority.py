@@ -1,0 +1,171 @@
+"""The authority decides who gets a certificate, with the time as an argument."""
+
+from __future__ import annotations
+
+import sqlite3
+import ssl
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import DecodeError, RejectError, StopError
+from edgewater.tls.certificate import read_holder
+from edgewater_server.ca.authority import Authority
+from edgewater_server.ca.rotation import Step
+from edgewater_server.ca.x509 import new_key, shown
+from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority, request_for
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> TestedAuthority:
+    """A fresh authority."""
+    return TestedAuthority(tmp_path)
+
+
+class TestEnrolling:
+    def test_the_name_is_the_tokens(self, place: TestedAuthority) -> None:
+        """Whatever name the request has, the certificate has the one that a person allowed."""
+        holder = read_holder(place.enrol("pump-7", new_key()).certificate)
+        assert holder.name == "pump-7"
+        assert place.now_s - 300 <= holder.from_s < place.now_s
+        assert holder.until_s == place.now_s + LIFE_S
+
+    def test_a_token_is_for_one_key(self, place: TestedAuthority) -> None:
+        """The same key may ask again and gets the same certificate: an answer was lost. Another key gets nothing."""
+        secret, key = place.token("pump-7").secret, new_key()
+        first = place.authority.enrol(secret, request_for(key), place.now_s)
+        assert place.authority.enrol(secret, request_for(key), place.now_s + 60) == first
+        with pytest.raises(RejectError, match="was used already"):
+            place.authority.enrol(secret, request_for(new_key()), place.now_s)
+
+    def test_a_token_ends(self, place: TestedAuthority) -> None:
+        """After its life it is good for nobody, also not for the key that used it."""
+        secret, request = place.token("pump-7").secret, request_for(new_key())
+        place.authority.enrol(secret, request, place.now_s + 3599)
+        with pytest.raises(RejectError, match=r"was good until 2027-01-15 09:00 UTC; .*edgewater enroll pump-7"):
+            place.authority.enrol(secret, request, place.now_s + 3600)
+
+    def test_a_request_that_is_none_costs_nothing(self, place: TestedAuthority) -> None:
+        """A refused request leaves the token unused."""
+        secret = place.token("pump-7").secret
+        for wrong in ("", "hello", request_for(new_key()).replace("M", "N")):
+            with pytest.raises(DecodeError):
+                place.authority.enrol(secret, wrong, place.now_s)
+        assert place.authority.enrol(secret, request_for(new_key()), place.now_s)
+
+    @pytest.mark.parametrize("name", ["", "..", "pump 7", "service:", "service:Bridge", "ca:x", "a" * 65, "pump/7"])
+    def test_a_name_that_cannot_be(self, name: str, place: TestedAuthority) -> None:
+        """A device has a device's name; only services have a colon; a certificate holds 64 characters."""
+        with pytest.raises(RejectError):
+            place.token(name)
+
+    def test_secrets_are_not_kept(self, place: TestedAuthority) -> None:
+        """The store has a hash of the token's secret, and nobody else may read the store."""
+        secret = place.token("pump-7").secret
+        file = place.authority.directory / "authority.sqlite"
+        assert secret not in file.read_bytes()
+        assert file.stat().st_mode & 0o777 == 0o600
+        assert place.authority.directory.stat().st_mode & 0o777 == 0o700
+
+
+class TestRenewing:
+    def test_two_thirds_of_a_life(self, place: TestedAuthority) -> None:
+        """Before, there is nothing new; from then on a certificate for the same key, the same if asked again."""
+        old = place.enrol("pump-7", new_key()).certificate
+        place.now_s += 59 * DAY_S
+        assert place.renew(old).certificate == ""
+        place.now_s += DAY_S
+        new = place.renew(old).certificate
+        assert read_holder(new).until_s == place.now_s + LIFE_S
+        assert place.renew(old).certificate == new, "the answer may have been lost"
+        assert place.renew(new).certificate == ""
+
+    def test_hosts_stay(self, place: TestedAuthority) -> None:
+        """A server's new certificate names the same hosts."""
+        old = place.enrol("service:mqtt", new_key(), "mqtt.example", "10.0.0.5").certificate
+        place.now_s += 61 * DAY_S
+        new = place.renew(old).certificate
+        assert new != old
+        assert shown(ssl.PEM_cert_to_DER_cert(new)).hosts == ("mqtt.example", "10.0.0.5")
+
+    def test_revoked_for_good(self, place: TestedAuthority) -> None:
+        """All certificates and tokens of the name are over; a new token lets it in again, with another key."""
+        key = new_key()
+        old, token = place.enrol("pump-7", key).certificate, place.token("pump-7")
+        assert place.authority.revoke("pump-7", place.now_s) == 1
+        with pytest.raises(RejectError, match="pump-7 was revoked"):
+            place.renew(old)
+        with pytest.raises(RejectError, match="not known"):
+            place.authority.enrol(token.secret, request_for(key), place.now_s)
+        with pytest.raises(RejectError, match="the key was revoked"):
+            place.enrol("pump-7", key)
+        assert place.enrol("pump-7", new_key()).certificate
+        with pytest.raises(RejectError, match="pump-8 has no certificate"):
+            place.authority.revoke("pump-8", place.now_s)
+
+    def test_a_store_from_a_backup(self, place: TestedAuthority, tmp_path: Path) -> None:
+        """A certificate that was issued after the backup is known again when its holder comes."""
+        copy = tmp_path / "copy"
+        copy.mkdir()
+        with (
+            sqlite3.connect(copy / "authority.sqlite") as backup,
+            sqlite3.connect(place.authority.directory / "authority.sqlite") as present,
+        ):
+            present.backup(backup)
+        backup.close()
+        present.close()
+        later = place.enrol("pump-7", new_key()).certificate
+        place.authority.close()
+        place.authority = Authority(copy)
+        place.now_s += 61 * DAY_S
+        assert place.renew(later).certificate
+        assert place.authority.revoke("pump-7", place.now_s) == 2
+
+
+class TestRotating:
+    def test_three_steps(self, place: TestedAuthority) -> None:
+        """Nobody is cut off: each step waits for those who have not followed the one before."""
+        old = place.enrol("pump-7", new_key()).certificate
+        one = place.authority.authorities
+        assert place.authority.rotate(place.now_s) is Step.ANNOUNCE
+        assert place.renew(old, trusts=one).authorities.count("BEGIN") == 2
+        with pytest.raises(StopError, match=r"do not know the new CA.*: pump-7\. Revoke"):
+            place.authority.rotate(place.now_s)
+        assert place.renew(old).certificate == "", "now it says that it trusts both"
+        assert place.authority.rotate(place.now_s) is Step.SWITCH
+        new = place.renew(old).certificate
+        with pytest.raises(StopError, match=r"have certificates of the old CA.*: pump-7"):
+            place.authority.rotate(place.now_s)
+        assert place.renew(new).certificate == ""
+        assert place.authority.rotate(place.now_s) is Step.DROP
+        assert place.authority.authorities.count("BEGIN") == 1
+        assert place.authority.revoked.count("BEGIN") == 1
+        assert one not in place.authority.authorities
+
+    def test_a_token_knows_the_old_authority(self, place: TestedAuthority) -> None:
+        """While a token that names it is open, the old authority is not dropped, but by force."""
+        place.authority.rotate(place.now_s)
+        place.authority.rotate(place.now_s)
+        place.token("pump-7")
+        with pytest.raises(StopError, match=r"tokens that name the old CA.*pump-7"):
+            place.authority.rotate(place.now_s)
+        assert place.authority.rotate(place.now_s, force=True) is Step.DROP
+
+    def test_several_servers_of_one_service(self, place: TestedAuthority) -> None:
+        """Two bridges have one name and two keys; that one has renewed says nothing of the other."""
+        certificates = [place.enrol("service:bridge", new_key()).certificate for _ in range(2)]
+        place.authority.rotate(place.now_s)
+        for certificate in certificates:
+            place.renew(certificate)
+        place.authority.rotate(place.now_s)
+        place.renew(place.renew(certificates[1]).certificate)
+        with pytest.raises(StopError, match="service:bridge"):
+            place.authority.rotate(place.now_s)
+
+
+def test_there_is_one_authority_in_a_folder(place: TestedAuthority) -> None:
+    """A second `ca init` changes nothing, and an empty folder has none."""
+    with pytest.raises(StopError, match=r"a CA in .* already"):
+        Authority.create(place.authority.directory, LIFE_S, place.now_s)
+    with pytest.raises(StopError, match="edgewater ca init"):
+        Authority(place.authority.directory / "none")

@@ -1,0 +1,145 @@
+"""The authority's server against strangers: bounds on what they send, and nothing that they send disturbs it."""
+
+from __future__ import annotations
+
+import dataclasses
+import http.client
+import json
+import random
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from edgewater.tls.enrollment_messages import REQUEST_BYTES_MAX, Enrol, encode
+from edgewater.tls.identity import client_context
+from edgewater_server.ca.https_server import Server
+from edgewater_server.ca.server_certificate import ServerIdentity
+from edgewater_server.ca.settings import CaSettings
+from edgewater_server.ca.x509 import new_key
+from tests.kit.identities import TestedAuthority, request_for
+from tests.kit.wait import DEADLINE_S, until
+
+
+class Bench:
+    """A server on a free port."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.place = TestedAuthority(directory, int(time.time()))
+        settings = CaSettings(port=0, connections_max=3, request_timeout_s=DEADLINE_S, wrong_tokens_max=5)
+        self.server = Server(
+            self.place.authority, ServerIdentity(self.place.authority, lambda: ["127.0.0.1", "localhost"]), settings
+        )
+        self.strangers = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.strangers.load_verify_locations(cadata=self.place.authority.authorities)
+
+    def ask(self, path: str, body: bytes = b"", context: ssl.SSLContext | None = None) -> tuple[int, dict[str, str]]:
+        """POST; status and answer."""
+        connection = http.client.HTTPSConnection(
+            "127.0.0.1", self.server.port, timeout=DEADLINE_S, context=context or self.strangers
+        )
+        try:
+            connection.request("POST", path, body)
+            response = connection.getresponse()
+            return response.status, json.loads(response.read())
+        finally:
+            connection.close()
+
+    def enrol(self, secret: bytes) -> int:
+        """The status of an enrolment."""
+        return self.ask("/enrol", encode(Enrol(secret, request_for(new_key()))))[0]
+
+
+@pytest.fixture
+def bench(tmp_path: Path) -> Iterator[Bench]:
+    """A running one."""
+    found = Bench(tmp_path)
+    with found.server:
+        thread = threading.Thread(target=found.server.serve_forever, kwargs={"poll_interval": 0.02})
+        thread.start()
+        yield found
+        found.server.shutdown()
+        thread.join()
+
+
+def test_wrong_tokens_are_slowed_down(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
+    """After so many from one address nothing more is looked at for a minute; no secret is logged."""
+    token = bench.place.token("pump-7")
+    assert bench.enrol(token.secret) == 200
+    assert [bench.enrol(bytes([number]) * 20) for number in range(5)] == [403] * 5
+    status, answer = bench.ask("/enrol", encode(Enrol(token.secret, "")))
+    assert (status, answer) == (403, {"reason": "too many wrong tokens came from this address; wait a minute"})
+    bench.server.attempts._failures.clear()
+    assert bench.ask("/enrol", encode(Enrol(token.secret, "")))[1]["reason"].startswith("this is no signing request")
+    assert caplog.text.count("a token that is not known here") == 5
+    assert str(token.secret) not in caplog.text
+
+
+def test_who_may_renew(bench: Bench, tmp_path: Path) -> None:
+    """A certificate of ours is asked for in the handshake; one of another authority does not come through it."""
+    assert bench.ask("/renew")[1] == {"reason": "show the certificate that is to be renewed"}
+    mine = bench.place.identity(tmp_path / "mine", "pump-7")
+    assert bench.ask("/renew", b'{"trusts":""}', client_context(mine))[0] == 200
+    other = TestedAuthority(tmp_path / "other", int(time.time())).identity(tmp_path / "theirs", "pump-7")
+    (other / "authorities.pem").write_text(bench.place.authority.authorities)
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        bench.ask("/renew", b'{"trusts":""}', client_context(other))
+
+
+def test_bounds(bench: Bench) -> None:
+    """Too large is refused before it is read, too slow is closed, and beyond its room nobody is heard."""
+    large = http.client.HTTPSConnection("127.0.0.1", bench.server.port, timeout=DEADLINE_S, context=bench.strangers)
+    large.putrequest("POST", "/enrol")
+    large.putheader("Content-Length", str(REQUEST_BYTES_MAX + 1))
+    large.endheaders()
+    assert large.getresponse().status == 413
+    large.close()
+    until(lambda: bench.server._room._value == 3, what="the thread to end")  # type: ignore[attr-defined]
+    slow = [socket.create_connection(("127.0.0.1", bench.server.port), timeout=DEADLINE_S) for _ in range(3)]
+    until(lambda: bench.server._room._value == 0, what="three threads")  # type: ignore[attr-defined]
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        bench.ask("/renew")
+    for one in slow:
+        one.close()
+    until(lambda: bench.server._room._value == 3, what="the threads to end")  # type: ignore[attr-defined]
+    assert bench.ask("/renew")[0] == 403
+    bench.server.settings = dataclasses.replace(bench.server.settings, request_timeout_s=0.1)
+    with socket.create_connection(("127.0.0.1", bench.server.port), timeout=DEADLINE_S) as silent:
+        assert silent.recv(10) == b"", "closed without a word"
+
+
+@pytest.mark.slow
+def test_anything_may_come(bench: Bench, seed: int) -> None:
+    """Whatever a stranger sends, over TLS or beside it, ends in an answer of ours or a closed connection; the server
+    goes on, and no line of its log is about a fault."""
+    bench.server.attempts._max = 10_000
+    settings = bench.server.settings
+    # Who announces more than it sends is waited for.
+    bench.server.settings = dataclasses.replace(settings, request_timeout_s=0.3)
+    generator = random.Random(seed)
+    good = b'POST /enrol HTTP/1.1\r\nHost: x\r\nContent-Length: 40\r\n\r\n{"secret": "AAAA", "request": "-----BEG"}'
+    for number in range(60):
+        data = bytearray(good)
+        for _ in range(generator.randrange(1, 12)):
+            place = generator.randrange(len(data))
+            data[place : place + generator.randrange(4)] = generator.randbytes(generator.randrange(4))
+        with socket.create_connection(("127.0.0.1", bench.server.port), timeout=DEADLINE_S) as plain:
+            try:
+                if number % 5 == 0:
+                    plain.sendall(data)
+                    plain.shutdown(socket.SHUT_WR)
+                    plain.recv(1000)
+                    continue
+                with bench.strangers.wrap_socket(plain, server_hostname="127.0.0.1") as secure:
+                    secure.sendall(data)
+                    answer = secure.recv(1000)
+            except OSError:
+                continue
+        assert b" 500 " not in answer, (number, bytes(data))
+    bench.server.settings = settings
+    assert bench.enrol(bench.place.token("pump-7").secret) == 200

@@ -1,0 +1,106 @@
+"""Users with a password: kept as hashes only, and with the topics of one device."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from edgewater.cli.main import main
+from edgewater.errors import RejectError, StopError
+from edgewater_server.ca.authority import Authority
+from edgewater_server.ca.sensor_passwords import add_sensor, fits, read_sensors, remove_sensor
+from edgewater_server.mqtt_broker.acl import Access, rules
+from edgewater_server.mqtt_broker.sensor_acl import check_sensor, sensor_rules
+
+
+def test_a_password_is_kept_as_a_hash(tmp_path: Path) -> None:
+    """For its owner only; a new one replaces it, and another file is refused."""
+    file = tmp_path / "passwords"
+    first = add_sensor(file, "plug")
+    second = add_sensor(file, "plug")
+    lamp = add_sensor(file, "lamp")
+    assert first not in file.read_text()
+    assert second not in file.read_text()
+    assert file.stat().st_mode & 0o777 == 0o600
+    sensors = read_sensors(file)
+    assert [fits(word, sensors["plug"]) for word in (first, second, lamp, "")] == [False, True, False, False]
+    assert remove_sensor(file, "plug")
+    assert not remove_sensor(file, "plug")
+    assert list(read_sensors(file)) == ["lamp"]
+    file.write_text("plug:x\n")
+    with pytest.raises(StopError, match="passwords:1 is no user"):
+        read_sensors(file)
+
+
+@pytest.mark.parametrize(
+    ("topic", "allowed"),
+    [
+        ("plug/events/rpc", True),
+        ("shellies/plug/relay/0", True),
+        ("tele/plug/SENSOR", True),
+        ("sensors/plug/temperature", True),
+        ("tele/lamp/SENSOR", False),
+        ("sensors/lamp/temperature", False),
+        ("edgewater/batch/7/plug", False),
+        ("edgewater/batch/7/lamp", False),
+        ("cmnd/plug/POWER", False),
+        ("home/plug", False),
+    ],
+)
+def test_where_a_sensor_publishes(topic: str, allowed: bool) -> None:
+    """As Shelly, Tasmota and others write its name into topics; never for another device, nor as one with a
+    certificate."""
+    access = Access(rules(mapped=["#"])).with_rules(sensor_rules("plug"))
+    assert access.refuses("plug", "publish to", topic) is not allowed
+    assert access.refuses("lamp", "publish to", "plug/events/rpc"), "a device with a certificate"
+
+
+@pytest.mark.parametrize("name", ["tele", "shellies", "sensors", "edgewater", "zigbee2mqtt", "cmnd"])
+def test_names_whose_topics_are_those_of_others(name: str) -> None:
+    """`tele/#` would be the topics of each Tasmota."""
+    with pytest.raises(RejectError, match="topics of many devices"):
+        check_sensor(name)
+
+
+def test_from_the_command_to_its_end(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """It prints what to type into the device; the name is nobody else's, is listed, and taken away."""
+    ca = str(tmp_path / "ca")
+    assert main(["ca", "init", "--dir", ca]) == 0
+    assert main(["ca", "issue", "pump", "--out", str(tmp_path / "pump"), "--dir", ca]) == 0
+    assert main(["enroll", "pump", "--password", "--ca", ca]) == 1
+    assert "pump is the name of a machine with a certificate" in capsys.readouterr().err
+    assert main(["enroll", "--password", "--ca", ca]) == 1
+    assert "edgewater enroll NAME --password" in capsys.readouterr().err
+    assert main(["enroll", "plug", "--password", "--ca", ca]) == 0
+    shown = dict(line.split(None, 1) for line in capsys.readouterr().out.splitlines())
+    assert shown["user"] == "plug"
+    assert fits(shown["password"], read_sensors(tmp_path / "ca" / "passwords")["plug"])
+    assert main(["ca", "list", "--dir", ca]) == 0
+    assert "plug" in capsys.readouterr().out
+    assert main(["mqtt", "passwords"]) == 1
+    assert "--passwords is missing" in capsys.readouterr().err
+    assert main(["mqtt", "passwords", "--passwords", f"{ca}/passwords"]) == 0
+    assert capsys.readouterr().out.startswith("plug:$7$1000$")
+    assert main(["mqtt", "acl", "--passwords", f"{ca}/passwords"]) == 0
+    assert "user plug\ntopic deny edgewater/#\ntopic readwrite plug/#\n" in capsys.readouterr().out
+    assert main(["ca", "revoke", "plug", "--dir", ca]) == 0
+    assert "plug has no password any more" in capsys.readouterr().out
+    assert main(["ca", "revoke", "plug", "--dir", ca]) == 1
+
+
+def test_what_to_type_into_the_device(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Beside `edgewater up`: host and port, also that without TLS, and what is missing for readings."""
+    ca = str(tmp_path / "ca")
+    assert main(["ca", "init", "--dir", ca]) == 0
+    authority = Authority(tmp_path / "ca")
+    authority.store.keep(mqtt="10.0.0.5:8883", plain_text_port=1884, mapped=False)
+    capsys.readouterr()
+    assert main(["enroll", "plug", "--password", "--ca", ca]) == 0
+    out, err = capsys.readouterr()
+    assert re.search(r"host +10\.0\.0\.5\nport +8883 with TLS\nor port +1884 without TLS: everybody", out)
+    assert "[[mappings]]" in err
+    authority.store.keep(mapped=True)
+    assert main(["enroll", "plug", "--password", "--ca", ca]) == 0
+    assert "[[mappings]]" not in capsys.readouterr().err

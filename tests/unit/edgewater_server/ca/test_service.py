@@ -1,0 +1,34 @@
+"""The CA's process: what it looks at while it serves."""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from edgewater.system.status_file import StatusFile, read_status
+from edgewater_server.ca import service
+
+
+def test_it_looks_after_its_folders_until_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And says what is wrong with them."""
+    looks: list[int] = []
+    ended = threading.Event()
+
+    def refresh(now_s: int) -> list[str]:
+        looks.append(now_s)
+        if len(looks) == 3:
+            ended.set()
+        return ["mqtt/ cannot be written"]
+
+    monkeypatch.setattr(service, "_STATUS_S", 0.001)
+    monkeypatch.setattr(service, "Folders", lambda _: SimpleNamespace(refresh=refresh))
+    authority = SimpleNamespace(store=SimpleNamespace(setting=lambda _: "0"))
+    service._look_after(cast("Any", authority), StatusFile(tmp_path, "ca"), "https://ca", ended)
+    assert len(looks) == 3
+    status = read_status(tmp_path, "ca")
+    assert status is not None
+    assert (status["state"], status["alarms"]) == ("stopped", ["mqtt/ cannot be written"])

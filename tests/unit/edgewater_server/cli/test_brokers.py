@@ -1,0 +1,68 @@
+"""The commands of deploy: their options come from the settings, and nothing heavy is loaded to show them."""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from edgewater_server.cli.brokers import add_kafka_commands, add_mqtt_commands
+from edgewater_server.cli.ca import add_ca_commands
+
+WORK = (
+    "edgewater_server.mqtt_broker.service.run", "edgewater_server.kafka.cluster.run",
+    "edgewater_server.kafka.jars.fetch_jars",
+    "edgewater_server.ca.service.run",
+)  # fmt: skip
+"""What the commands below lead to."""
+
+
+@pytest.mark.parametrize(
+    ("add", "line", "work", "told"),
+    [
+        (add_mqtt_commands, ["run", "--port", "0", "--queue-bytes-max", "65536"], WORK[0], {"queue_bytes_max": 65536}),
+        (add_kafka_commands, ["run", "--dir", "d", "--port", "0", "--nodes", "3"], WORK[1], {"nodes": 3}),
+        (add_kafka_commands, ["fetch"], WORK[2], {}),
+        (add_ca_commands, ["serve", "--dir", "d", "--port", "8444"], WORK[3], {"port": 8444}),
+    ],
+)
+def test_each_command_does_its_own_work(
+    monkeypatch: pytest.MonkeyPatch, add: Callable[[argparse.ArgumentParser], None], line: list[str], work: str,
+    told: dict[str, int],
+) -> None:  # fmt: skip
+    """And no other command's, with the settings of its command line."""
+    done: list[tuple[str, tuple[Any, ...]]] = []
+
+    def noted(name: str) -> Callable[..., int]:
+        return lambda *arguments: done.append((name, arguments)) or 0  # type: ignore[func-returns-value]
+
+    for name in WORK:
+        monkeypatch.setattr(name, noted(name))
+    parser = argparse.ArgumentParser()
+    add(parser)
+    arguments = parser.parse_args(line)
+    assert arguments.run(arguments) == 0
+    ((name, given),) = done
+    assert name == work
+    for setting, value in told.items():
+        assert value in [getattr(one, setting, None) for one in given]
+
+
+def test_a_mosquitto_configuration_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
+    """`edgewater mqtt config` prints what Mosquitto can be started with."""
+    parser = argparse.ArgumentParser()
+    add_mqtt_commands(parser)
+    arguments = parser.parse_args(["config", "--port", "1884"])
+    assert arguments.run(arguments) == 0
+    assert "listener 1884 127.0.0.1" in capsys.readouterr().out
+
+
+def test_the_commands_load_no_broker() -> None:
+    """In a fresh interpreter, importing edgewater_server.cli.brokers loads neither amqtt nor asyncio."""
+    code = "import sys, edgewater_server.cli.brokers; print([m for m in ('amqtt', 'asyncio') if m in sys.modules])"
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert result.stdout.strip() == "[]"

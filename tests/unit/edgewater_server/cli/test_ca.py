@@ -1,0 +1,47 @@
+"""The commands `edgewater ca` and `edgewater enroll`: what they print, and what they refuse."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from edgewater.cli.main import main
+from edgewater.tls.enrollment_messages import Token
+
+
+def test_from_nothing_to_a_token(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """The token alone is on standard output; who has one is listed, without it."""
+    ca = str(tmp_path / "ca")
+    assert main(["ca", "list", "--dir", ca]) == 1
+    assert f"edgewater ca init --dir {ca}" in capsys.readouterr().err
+    assert main(["ca", "init", "--dir", ca, "--certificate-life", "1s"]) == 1
+    assert "use 10s to" in capsys.readouterr().err
+    assert main(["ca", "init", "--dir", ca]) == 0
+    capsys.readouterr()
+    assert main(["enroll", "pump-7", "--ca", ca]) == 1
+    assert "edgewater ca serve" in capsys.readouterr().err
+    assert main(["enroll", "pump-7", "--ca", ca, "--url", "https://ca.example", "--life", "10min"]) == 0
+    out, err = capsys.readouterr()
+    assert Token.read(out).url == "https://ca.example"
+    assert out.strip() not in err
+    assert "only this machine" not in err
+    assert main(["enroll", "pump-7", "--ca", ca, "--url", "https://127.0.0.1:8443"]) == 0
+    assert "only this machine reaches" in capsys.readouterr().err
+    assert main(["ca", "list", "--dir", ca]) == 0
+    shown = capsys.readouterr().out
+    assert "CA 1 issues certificates" in shown
+    assert "token, not used yet" in shown
+    assert main(["ca", "list", "--dir", ca, "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["tokens"][0]["name"] == "pump-7"
+    assert main(["ca", "revoke", "pump-7", "--dir", ca]) == 0
+
+
+def test_a_token_that_is_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Half a token is refused before anything is made, and not repeated in the error."""
+    assert main(["agent", "enroll", "edgewater-1-secret", "--identity", str(tmp_path / "identity")]) == 1
+    err = capsys.readouterr().err
+    assert "copy all that `edgewater enroll` printed" in err
+    assert "secret" not in err
+    assert not (tmp_path / "identity").exists()

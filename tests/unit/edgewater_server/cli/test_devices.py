@@ -1,0 +1,73 @@
+"""All devices in one list: those that are heard, and those that only the tables know."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import lake
+from edgewater.system.status_file import StatusFile
+from edgewater_server.cli.devices import add_devices_command
+from lake.devices.last_seen import seen_devices
+from lake.tables.aggregate import partials_from
+from tests.kit.lake_rows import readings
+
+
+def _run(*arguments: str) -> int:
+    parser = argparse.ArgumentParser()
+    add_devices_command(parser)
+    parsed = parser.parse_args(arguments)
+    return int(parsed.run(parsed))
+
+
+@pytest.fixture
+def stack(tmp_path: Path) -> Path:
+    """A lake with rows of two devices, and a bridge that hears one of them and two others."""
+    with lake.open(tmp_path / "lake", create=True) as here:
+        for device in ("cellar", "imported"):
+            rows = readings(3, device=device)
+            here.commit({"readings": rows, "readings_1m": partials_from(rows)})
+    now_s = time.time()
+    devices: list[dict[str, Any]] = [
+        {"device": "cellar", "seen_at": now_s - 3, "rows": 3},
+        {"device": "attic", "seen_at": now_s - 400, "rows": 8, "silent": True, "usual_s": 10.0},
+        {"device": "shed", "seen_at": now_s - 2, "rows": 1, "reported_at": now_s, "problem": "disk full"},
+    ]
+    StatusFile(tmp_path / "run", "bridge-devices").write(known=3, silent=1, devices=devices)
+    return tmp_path
+
+
+def test_silent_devices_come_first_then_those_with_a_problem(stack: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """With when they were seen, how many rows, of what; those of imported files are in the list, and not silent."""
+    assert _run("--dir", str(stack)) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[0].split() == ["DEVICE", "SEEN", "ROWS", "READINGS", "TROUBLE"]
+    assert [line.split()[0] for line in lines[2:]] == ["attic", "shed", "cellar", "imported"]
+    assert lines[2].endswith("silent: usually heard every 10 s")
+    assert "6 min ago" in lines[2]
+    assert lines[3].endswith("disk full")
+    assert _run("--dir", str(stack), "--json") == 0
+    found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert [one["silent"] for one in found] == [True, False, False, False]
+    assert found[2]["readings"]
+
+
+def test_where_nothing_was_sent_it_says_what_to_do(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """No lake yet is no error."""
+    (tmp_path / "run").mkdir()
+    assert _run("--dir", str(tmp_path)) == 0
+    assert "edgewater import" in capsys.readouterr().out
+
+
+def test_of_very_many_rows_the_newest_are_read(stack: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And it says from when on."""
+    monkeypatch.setattr("lake.devices.last_seen.ROWS_READ_MAX", 1)
+    with lake.open(stack / "lake") as here:
+        devices, since = seen_devices(here.snapshot())
+    assert len(devices) == 1
+    assert since is not None

@@ -1,0 +1,83 @@
+"""The parts' logs as one: in the order of time, each line with its part, in little memory."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import StopError
+from edgewater_server.cli.logs import add_logs_command
+from edgewater_server.status.service_logs import Follower, log_line, since
+
+
+def _run(*arguments: str) -> int:
+    parser = argparse.ArgumentParser()
+    add_logs_command(parser)
+    parsed = parser.parse_args(arguments)
+    return int(parsed.run(parsed))
+
+
+@pytest.fixture
+def run_dir(tmp_path: Path) -> Path:
+    """Two parts; one has a traceback, and an older log."""
+    run = tmp_path / "run"
+    run.mkdir()
+    (run / "bridge.log").write_text(
+        "2026-01-01 12:00:01,500 INFO connected\n2026-01-01 12:00:04,000 WARNING odd \x1b[2J\n"
+    )
+    (run / "worker.log.old").write_text("2026-01-01 12:00:00,000 INFO began\n")
+    (run / "worker.log").write_text(
+        "2026-01-01 12:00:02,000 ERROR failed\n    Traceback\nprinted\n2026-01-01 12:00:05,000 INFO on\n"
+    )
+    return run
+
+
+def test_lines_of_all_parts_are_in_the_order_of_time(run_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """A traceback stays with its line, and nothing in a log moves the cursor."""
+    assert _run("--dir", str(run_dir.parent)) == 0
+    assert capsys.readouterr().out == (
+        "2026-01-01 12:00:01  bridge  INFO connected\n"
+        "2026-01-01 12:00:02  worker  ERROR failed\n"
+        "2026-01-01 12:00:02  worker        Traceback\n"
+        "2026-01-01 12:00:02  worker    printed\n"
+        "2026-01-01 12:00:04  bridge  WARNING odd \\x1b[2J\n"
+        "2026-01-01 12:00:05  worker  INFO on\n"
+    )
+
+
+def test_some_parts_or_a_time_can_be_chosen(run_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """With `--since` older logs count, too; a part that there is not is an error with those that there are."""
+    assert _run("--dir", str(run_dir.parent), "bridge", "--since", "36500d") == 0
+    assert "worker" not in capsys.readouterr().out
+    assert next(since(run_dir, ["worker"], "")).text.endswith("began")
+    late = since(run_dir, ["worker", "bridge"], "2026-01-01 12:00:04")
+    assert [(line.part, line.time[-6:-4]) for line in late] == [("bridge", "04"), ("worker", "05")]
+    with pytest.raises(StopError, match="there are bridge, worker"):
+        _run("--dir", str(run_dir.parent), "birdge")
+
+
+def test_what_comes_is_followed(run_dir: Path) -> None:
+    """Half a line waits for its end; a log that begins anew is read from its beginning, a new part's, too."""
+    follower = Follower(run_dir, [])
+    assert list(follower.new()) == []
+    with (run_dir / "bridge.log").open("a") as log:
+        log.write("2026-01-01 12:00:06,000 INFO one\n2026-01-01 12:00:07,000 INFO tw")
+        log.flush()
+        assert [line.text[24:] for line in follower.new()] == ["INFO one"]
+        log.write("o\n")
+    (run_dir / "up.log").write_text(log_line("bridge runs again"))
+    assert sorted(line.text[24:] for line in follower.new()) == ["INFO two", "bridge runs again"]
+    (run_dir / "bridge.log").write_text("2026-01-01 12:00:08,000 INFO anew\n")
+    assert [line.text[24:] for line in follower.new()] == ["INFO anew"]
+
+
+def test_a_long_log_is_read_only_as_far_as_its_lines_are_consumed(run_dir: Path) -> None:
+    log = run_dir / "worker.log"
+    log.write_text("2026-01-01 12:00:02,000 INFO on and on and on and on\n" * 160_000)
+    assert sum(1 for _ in since(run_dir, ["worker", "bridge"], "2026-01-01 12:00:02")) == 160_001
+    lines = since(run_dir, ["worker"], "2026-01-01 12:00:02")
+    next(lines)
+    log.write_text("")  # Whatever still comes was read ahead.
+    assert sum(1 for _ in lines) < 10_000

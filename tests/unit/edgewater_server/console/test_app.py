@@ -1,0 +1,387 @@
+"""The console's addresses without a server: who is answered, what the pages get, and the bounds of a question."""
+
+from __future__ import annotations
+
+import io
+import shutil
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from threading import Event
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.csv
+import pytest
+from starlette.testclient import TestClient
+
+import lake
+from edgewater.errors import StopError
+from edgewater.system.status_file import StatusFile
+from edgewater_server.console import device_history, device_list, query_api
+from edgewater_server.console.app import Console
+from edgewater_server.console.overview import needs_of
+from edgewater_server.console.status_poller import Watch
+from lake.tables.aggregate import partials_from
+from tests.kit.lake_rows import START_US, readings
+from tests.kit.landed_lake import landed_lake
+from tests.kit.wait import DEADLINE_S
+
+START_S = START_US // 1_000_000
+DAY_S = 86_400
+REMOVED_FROM = datetime.fromtimestamp((START_S + DAY_S) // 60 * 60, UTC)
+STEPS = """
+    SELECT name, floor(epoch(ts) / {step})::BIGINT * {step} AS at, count(*) AS count,
+        sum(value) AS sum, min(value) AS min, max(value) AS max
+    FROM readings WHERE device = 'cellar' AND epoch(ts) >= ? AND epoch(ts) < ? GROUP BY ALL ORDER BY ALL
+"""
+FORMULA = '=cmd|"/c calc"!A0'
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A lake with 1,000 rows of two devices."""
+    directory = tmp_path_factory.mktemp("made") / "lake"
+    with lake.open(directory, create=True) as here:
+        for device in ("cellar", FORMULA):
+            rows = readings(500, device=device)
+            here.commit({"readings": rows, "readings_1m": partials_from(rows)})
+    return directory
+
+
+@pytest.fixture
+def directory(tmp_path: Path, made: Path) -> Path:
+    """That lake, and a bridge that hears one of its devices and a silent one."""
+    shutil.copytree(made, tmp_path / "lake")
+    now_s = time.time()
+    devices: list[dict[str, Any]] = [
+        {"device": "cellar", "seen_at": now_s - 3, "rows": 500},
+        {"device": "<b>attic", "seen_at": now_s - 400, "rows": 8, "silent": True, "usual_s": 10.0},
+    ]
+    StatusFile(tmp_path / "run", "bridge-devices").write(known=2, silent=1, devices=devices)
+    StatusFile(tmp_path / "run", "bridge").write(durable_rows=500, ready=True, state="running")
+    return tmp_path
+
+
+@pytest.fixture
+def page(directory: Path) -> Iterator[TestClient]:
+    """A page of the console."""
+    with TestClient(Console(Watch(directory)).app, base_url="http://127.0.0.1:8088") as client:
+        yield client
+
+
+def asked(page: TestClient, sql: str, what: str = "ask") -> Any:
+    """What a question brings."""
+    return page.post(f"/api/{what}", json={"sql": sql})
+
+
+def test_only_pages_of_this_machine_are_answered(page: TestClient) -> None:
+    """A name of somebody else that points here is refused, and so are other sites' pages, but for plain links."""
+    assert page.get("/").status_code == 200
+    assert page.get("/", headers={"host": "localhost:9000"}).status_code == 200
+    for host in ("rebound.example:8088", "127.0.0.1.rebound.example", "", "[", "192.0.2.1:8088"):
+        answer = page.get("/api/devices", headers={"host": host})
+        assert answer.status_code == 403, host
+        assert "http://127.0.0.1" in answer.text
+    foreign = {"sec-fetch-site": "cross-site", "origin": "http://other.example"}
+    assert page.get("/", headers=foreign).status_code == 200
+    for headers in (foreign, {"sec-fetch-site": "same-site"}, {"origin": "http://127.0.0.1:9999"}):
+        assert page.get("/api/devices", headers=headers).status_code == 403
+        assert page.post("/api/ask", json={"sql": "FROM readings"}, headers=headers).status_code == 403
+
+
+def test_every_answer_forbids_what_pages_do_not_need(page: TestClient) -> None:
+    """Scripts and styles come from files alone; errors say so, too."""
+    for answer in (page.get("/"), page.get("/nix"), page.get("/", headers={"host": "x"}), page.get("/api/series")):
+        policy = answer.headers["content-security-policy"]
+        assert "default-src 'none'" in policy
+        assert "unsafe" not in policy
+        assert answer.headers["x-content-type-options"] == "nosniff"
+    for file in (Path(device_history.__file__).parent / "static").glob("*.html"):
+        text = file.read_text()
+        assert "<style" not in text
+        assert text.count("<script") == text.count('<script src="')
+
+
+def test_a_question_is_no_get(page: TestClient) -> None:
+    """Nor is anything else changed or asked by an address alone."""
+    assert page.get("/api/ask", params={"sql": "FROM readings"}).status_code == 404
+    assert page.post("/api/devices").status_code == 405
+
+
+def test_the_overview_names_what_status_names(page: TestClient, directory: Path) -> None:
+    """The silent device with a link to it, as text; and since when only for what came while we looked."""
+    found = page.get("/api/overview").json()
+    silent = next(one for one in found["needs"] if one["device"])
+    assert (silent["device"], silent["title"], silent["level"]) == ("<b>attic", "device <b>attic is silent", "warn")
+    assert silent["since"] is None
+    assert found["devices"]["silent"] == 1
+    assert [one["name"] for one in found["parts"]] == ["bridge"]
+
+
+def test_what_comes_while_somebody_looks_has_a_time(directory: Path) -> None:
+    """And what was there before has none."""
+    watch = Watch(directory)
+    watch.look()
+    StatusFile(directory / "run", "bridge").write(durable_rows=500, ready=False, mqtt="away", log="here")
+    watch.look()
+    found = {one["title"]: one["since"] for one in watch.overview()["needs"]}
+    assert found["device <b>attic is silent"] is None
+    assert abs(found["bridge does not work"] - time.time()) < 60
+
+
+def test_where_there_is_no_stack_the_page_says_how_to_start_one(tmp_path: Path) -> None:
+    """Not an error that nobody understands."""
+    watch = Watch(tmp_path)
+    assert "edgewater up --dir" in watch.overview()["nothing"]
+    with TestClient(Console(watch).app, base_url="http://127.0.0.1") as page:
+        assert "there is no lake" in asked(page, "FROM readings").json()["error"]
+
+
+def test_troubles_come_worst_first() -> None:
+    """A part that is down before a device that is silent."""
+    device = {
+        "device": "a",
+        "part": "bridge",
+        "silent": True,
+        "seen_at": 1.0,
+        "usual_s": None,
+        "problem": "",
+        "ended": False,
+    }
+    document: dict[str, Any] = {
+        "at": 61.0, "processes": [], "bridges": [], "functions": [], "workers": [], "brokers": [],
+        "devices": {"devices": [device], "silent": 1},
+        "problems": ["device a is silent: it was heard 60 s ago", "worker is down: process 7 is gone"],
+    }  # fmt: skip
+    assert [(one["level"], one["title"]) for one in needs_of(document)] == [
+        ("bad", "worker is down"), ("warn", "device a is silent"),
+    ]  # fmt: skip
+
+
+def test_devices_are_found_by_name_reading_and_state(page: TestClient) -> None:
+    """With how many there are in each state, and only so many at once."""
+    found = page.get("/api/devices").json()
+    assert found["states"] == {"": 3, "trouble": 1, "silent": 1}
+    assert found["devices"][0]["device"] == "<b>attic"
+    assert [one["device"] for one in page.get("/api/devices?q=CELL").json()["devices"]] == ["cellar"]
+    assert page.get("/api/devices?q=a&state=silent").json()["count"] == 1
+    few = page.get("/api/devices?rows=1").json()
+    assert (len(few["devices"]), few["count"]) == (1, 3)
+    assert page.get("/api/devices?rows=x").json() == {"error": "rows='x' is no number"}
+
+
+def test_pages_have_the_last_list_while_a_new_one_is_made(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the first one waits, or who comes long after the others; an error is told to who asks next."""
+    began, go_on, names = Event(), Event(), iter(["first", "second"])
+
+    def made(_: Path) -> tuple[list[dict[str, Any]], None]:
+        name = next(names, None)
+        if name is None:
+            raise StopError("no stack")
+        if name == "second":
+            began.set()
+            assert go_on.wait(DEADLINE_S)
+        return [{"device": name, "readings": ["Heat"], "silent": False, "trouble": ""}], None
+
+    monkeypatch.setattr(device_list, "device_list", made)
+    monkeypatch.setattr(device_list, "KEPT_S", -1000.0)
+    devices = device_list.KnownDevices(directory)
+    monkeypatch.setattr(device_list, "OLD_S", 2000.0)
+    assert devices.one("first")
+    assert devices.found("heat", "", 9)["count"] == 1
+    assert began.wait(DEADLINE_S)
+    assert devices.one("first")
+    go_on.set()
+    monkeypatch.setattr(device_list, "OLD_S", 0.0)
+    with pytest.raises(StopError, match="no stack"):
+        devices.all()
+
+
+def test_a_device_has_its_last_values(page: TestClient) -> None:
+    """The last of each reading by its time; one that never sent is not found."""
+    found = page.get("/api/device", params={"id": "cellar"}).json()
+    assert [(one["name"], one["value"]) for one in found["values"]] == [("a", 498.0), ("b", 499.0)]
+    assert page.get("/api/device", params={"id": "nix"}).status_code == 404
+
+
+def test_listed_devices_have_their_last_values(page: TestClient) -> None:
+    """Of the same question as the list; a device without numbers has none."""
+    found = page.get("/api/values").json()
+    assert found == {"cellar": {"a": 498.0, "b": 499.0}, FORMULA: {"a": 498.0, "b": 499.0}}
+    assert list(page.get("/api/values?q=cell").json()) == ["cellar"]
+    assert page.get("/api/values?state=silent").json() == {}
+
+
+@pytest.mark.parametrize(("points", "step"), [(1, 900), (3, 300), (7, 120), (50, 15), (100, 10), (800, 1)])
+def test_sums_are_the_same_at_every_zoom(page: TestClient, points: int, step: int) -> None:
+    """Seconds from the rows, longer steps from the minutes: count, sum, lowest and highest never change."""
+    answer = page.get(
+        "/api/series", params={"device": "cellar", "from": START_S, "to": START_S + 600, "points": points}
+    )
+    found = answer.json()
+    one = next(each for each in found["readings"] if each["name"] == "a")
+    assert (sum(one["count"]), sum(one["sum"]), min(one["min"]), max(one["max"])) == (250, 62250.0, 0.0, 498.0)
+    assert found["step"] == step
+    assert all(at % step == 0 for at in one["at"])
+
+
+def steps_are_those_of_the_rows(page: TestClient, here: lake.Lake) -> bool:
+    """Of charts with steps of hours that begin and end within an hour, in the same one, or not."""
+    for start, end in ((0, 2 * DAY_S), (1234, 2 * DAY_S - 7200), (-840, 3 * 3600 - 840), (100, 2700), (70_000, 90_000)):
+        between = [(START_S + at) // 60 * 60 for at in (start, end)]
+        asked: dict[str, str | int] = {
+            "device": "cellar",
+            "from": between[0],
+            "to": between[1],
+            "points": 1 + (end - start) // 7200,
+        }
+        found = page.get("/api/series", params=asked).json()
+        assert found["step"] >= 3600
+        wanted = here.query(STEPS.format(step=found["step"]), between).arrow().to_pydict()
+        steps: dict[str, list[Any]] = {key: [] for key in wanted}
+        for one in found["readings"]:
+            for key in steps:
+                steps[key] += [one["name"]] * len(one["at"]) if key == "name" else one[key]
+        assert steps == wanted
+    return True
+
+
+@pytest.mark.slow
+def test_long_steps_are_those_of_the_rows_whatever_changes(directory: Path, page: TestClient) -> None:
+    """What is kept of files is right after late rows, after maintenance and after removals, too."""
+    with lake.open(directory / "lake") as here:
+        assert steps_are_those_of_the_rows(page, here)
+        for seq, late_s in enumerate((0, -DAY_S, 600, 2 * DAY_S - 3600, -1800, 3600), start=2):
+            rows = readings(200, seq=seq, device="cellar", step_us=1_700_000_000 // seq)
+            late = pc.add(rows["ts"], pa.scalar(late_s * 1_000_000, pa.duration("us")))
+            rows = rows.set_column(0, "ts", late)
+            here.commit({"readings": rows, "readings_1m": partials_from(rows)})
+            assert seq % 3 or steps_are_those_of_the_rows(page, here)
+        assert "readings_1m" in " ".join(here.maintain())
+        assert steps_are_those_of_the_rows(page, here)
+        with here.transaction() as change:
+            for table, time in (("readings", "ts"), ("readings_1m", "minute")):
+                change.delete(table, f"name = 'b' OR {time} >= ?", [REMOVED_FROM])
+        assert steps_are_those_of_the_rows(page, here)
+
+
+def test_where_rows_were_removed_minutes_are_shown(directory: Path, page: TestClient) -> None:
+    """A chart of fine steps is not empty because the rows behind it are gone."""
+    with lake.open(directory) as here, here.transaction() as change:
+        change.delete("readings", where="value < 100")
+    found = page.get("/api/series", params={"device": "cellar", "from": START_S, "to": START_S + 600}).json()
+    assert found["step"] == 60
+    assert sum(found["readings"][0]["count"]) == 250
+
+
+@pytest.mark.parametrize(
+    "times", [{}, {"from": "5", "to": "4"}, {"from": "nan", "to": "4"}, {"from": "0", "to": "1e14"}]
+)
+def test_a_time_that_is_none_is_refused(page: TestClient, times: dict[str, str]) -> None:
+    """With a sentence."""
+    answer = page.get("/api/series", params={"device": "cellar", **times})
+    assert answer.status_code == 400
+    assert answer.json()["error"]
+
+
+def test_an_answer_shows_the_first_rows_and_counts_all(page: TestClient) -> None:
+    """As text, with its columns; two of one name stay two."""
+    found = asked(page, "SELECT value, value, device FROM readings WHERE device = 'cellar' ORDER BY ts").json()
+    assert [column["name"] for column in found["columns"]][2] == "device"
+    assert (len(found["rows"]), found["count"], found["more"]) == (100, 500, False)
+    assert found["rows"][7] == ["7", "7", "cellar"]
+
+
+def test_an_answer_over_time_is_a_chart(page: TestClient) -> None:
+    """A plot for each number, a line for each text beside it, in the order of time whatever the rows' is."""
+    sql = "SELECT ts, seq, name, value, -value AS other FROM readings WHERE device = 'cellar' ORDER BY ts DESC"
+    chart = asked(page, sql).json()["chart"]
+    assert [(plot["name"], [line["name"] for line in plot["lines"]]) for plot in chart["plots"]] == [
+        ("value", ["b", "a"]),
+        ("other", ["b", "a"]),
+    ]
+    assert chart["plots"][0]["lines"][1]["points"][:2] == [[START_S, 0.0], [START_S + 2, 2.0]]
+    assert (chart["rows"], chart["left_out"]) == (500, 0)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT value FROM readings", "SELECT ts, device FROM readings", "SELECT ts, value FROM readings LIMIT 1",
+        "SELECT ts, 'nan'::DOUBLE AS value FROM readings", "SELECT 'infinity'::TIMESTAMP AS ts, value FROM readings",
+        "SELECT DATE '2024-01-01' AS day, 1 AS one WHERE false",
+    ],
+)  # fmt: skip
+def test_what_is_nothing_over_time_is_no_chart(page: TestClient, sql: str) -> None:
+    """Without a time, without numbers, or of one moment only."""
+    assert asked(page, sql).json()["chart"]["plots"] == []
+
+
+def test_lines_that_nobody_could_tell_apart_are_counted(page: TestClient) -> None:
+    """Twelve are drawn."""
+    sql = "SELECT ts, (value % 20)::VARCHAR AS kind, value FROM readings WHERE device = 'cellar'"
+    chart = asked(page, sql).json()["chart"]
+    assert (len(chart["plots"][0]["lines"]), chart["left_out"]) == (12, 8)
+
+
+@pytest.mark.parametrize(
+    ("sql", "words"),
+    [
+        ("SELECT valeu FROM readings", "value"),
+        ("DROP TABLE readings", "one SELECT"),
+        ("FROM read_csv('/etc/hosts')", "reads the lake's tables and nothing else"),
+        ("", "one SELECT"),
+    ],
+)
+def test_a_question_that_cannot_be_answered_says_why(page: TestClient, sql: str, words: str) -> None:
+    """In the words of `edgewater query`."""
+    answer = asked(page, sql)
+    assert answer.status_code == 400
+    assert words in answer.json()["error"]
+
+
+def test_a_question_ends_after_its_time(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And says so."""
+    monkeypatch.setattr(query_api, "TIMEOUT_S", 0.3)
+    answer = asked(page, "SELECT sum(a.value * b.value * c.value) FROM readings a, readings b, readings c, readings d")
+    assert answer.status_code == 400
+    assert "0.3 s" in answer.json()["error"]
+
+
+def test_a_download_has_all_rows_and_no_formula(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One that would be too long is refused, never cut."""
+    answer = asked(page, "SELECT device, value FROM readings ORDER BY device", "csv")
+    rows = pyarrow.csv.read_csv(io.BytesIO(answer.content))
+    assert rows.num_rows == 1000
+    assert rows["device"][0].as_py() == f"'{FORMULA}"
+    monkeypatch.setattr(query_api, "CSV_ROWS_MAX", 999)
+    assert "edgewater query --output" in asked(page, "FROM readings", "csv").json()["error"]
+
+
+@pytest.mark.parametrize("body", [b"", b"{}", b"[]", b'{"sql": 5}', b"sql=FROM+readings", b"[" * 100_000])
+def test_a_body_that_is_no_question_is_refused(page: TestClient, body: bytes) -> None:
+    """With what one looks like."""
+    answer = page.post("/api/ask", content=body)
+    assert answer.status_code == 400
+    assert "a question is JSON" in answer.json()["error"]
+    assert "exceeds its limit" in page.post("/api/ask", content=b"x" * 1_100_000).json()["error"]
+
+
+def test_dead_letters_are_together_by_their_reason(tmp_path: Path) -> None:
+    """The newest first, with one as it came; where there are none, that is no error."""
+    landed_lake(tmp_path / "lake")
+    with TestClient(Console(Watch(tmp_path)).app, base_url="http://127.0.0.1") as page:
+        found = page.get("/api/jobs").json()["letters"]
+        assert (found["count"], found["shown"], sum(one["count"] for one in found["groups"])) == (4, 4, 4)
+        assert found["groups"][0]["newest"] == "pi6/3/1"
+        assert all("\n" not in one["reason"] for one in found["groups"])
+        assert page.get("/api/letter", params={"id": "edgewater.batches/0/7"}).json()["text"]
+        assert "there is no dead letter" in page.get("/api/letter", params={"id": "nix"}).json()["error"]
+
+
+def test_without_dead_letters_the_page_says_so(page: TestClient) -> None:
+    """An empty list."""
+    assert page.get("/api/jobs").json() == {"jobs": [], "letters": {"groups": [], "shown": 0, "count": 0}}

@@ -1,0 +1,336 @@
+"""Who gets into the console, who may change something there, and when that ends."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from starlette.testclient import TestClient
+
+from edgewater.cli.main import main
+from edgewater.errors import RejectError, StopError
+from edgewater_server.console import auth as access
+from edgewater_server.console import users
+from edgewater_server.console.app import Console
+from edgewater_server.console.auth import Access, role_needed
+from edgewater_server.console.security_middleware import HERE
+from edgewater_server.console.sessions import EACH_MAX, LIFE_S, UNUSED_S, Sessions
+from edgewater_server.console.status_poller import Watch
+from edgewater_server.console.users import FILE, User, Users, read_users, remove_user, set_password
+from edgewater_server.stack.console_service import line
+
+WORDS = "plum kettle north"
+HOST = "pi4.local"
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hashes that cost nothing, and no pause after a wrong password."""
+    monkeypatch.setattr(users, "_COST", {"n": 2, "r": 1, "p": 1})
+    monkeypatch.setattr(access, "PAUSE_S", 0.0)
+
+
+def page_of(directory: Path, url: str = f"https://{HOST}:8088") -> TestClient:
+    """A browser before a console that other machines reach, or this one alone."""
+    app = Console(Watch(directory)).app
+    app.names = (*HERE, HOST)
+    app.access = Access(Users(directory), elsewhere=url.startswith("https"))
+    return TestClient(app, base_url=url, follow_redirects=False)
+
+
+@pytest.fixture
+def page(tmp_path: Path) -> Iterator[TestClient]:
+    """Of a console where anna may change and guest may look."""
+    set_password(tmp_path, "anna", WORDS)
+    set_password(tmp_path, "guest", WORDS, "look")
+    with page_of(tmp_path) as client:
+        yield client
+
+
+def sign_in(page: TestClient, name: str, password: str = WORDS) -> Any:
+    """The answer."""
+    return page.post("/api/session", json={"name": name, "password": password})
+
+
+def test_without_a_session_pages_lead_to_signing_in_and_data_is_refused(page: TestClient) -> None:
+    """The page that was asked for comes along; what the sign-in page needs is there."""
+    answer = page.get("/charts.html?d=a%26b&r=x")
+    assert (answer.status_code, answer.headers["location"]) == (
+        303,
+        "/signin.html?to=%2Fcharts.html%3Fd%3Da%2526b%26r%3Dx",
+    )
+    for path in ("/api/me", "/api/devices", "/api/live", "/console.js", "/metrics", "/grafana/x", "/nix"):
+        answer = page.get(path)
+        assert (answer.status_code, answer.json()) == (401, {"error": "sign in first"}), path
+    assert page.post("/api/ask", json={"sql": "FROM readings"}).status_code == 401
+    for path in ("/signin.html", "/signin.js", "/console.css", "/theme.js", "/icon.svg"):
+        assert page.get(path).status_code == 200, path
+
+
+def test_a_session_lasts_until_somebody_signs_out(page: TestClient) -> None:
+    """Its cookie is for the browser alone; the old one is good for nothing."""
+    answer = sign_in(page, "anna")
+    assert answer.json() == page.get("/api/me").json() == {"user": "anna", "role": "change"}
+    cookie = answer.headers["set-cookie"]
+    assert {"HttpOnly", "SameSite=Strict", "Secure", "Path=/"} <= set(cookie.split("; "))
+    assert page.get("/devices.html").status_code == 200
+    assert page.delete("/api/session").status_code == 200
+    assert page.get("/api/me", headers={"cookie": cookie.partition(";")[0]}).status_code == 401
+
+
+def test_who_may_look_changes_nothing(page: TestClient) -> None:
+    """Questions are no change; everything else that is no GET is one, whether there is such an address or not."""
+    sign_in(page, "guest")
+    assert page.get("/api/me").json() == {"user": "guest", "role": "look"}
+    assert page.get("/api/overview").status_code == 200
+    assert "there is no lake" in page.post("/api/ask", json={"sql": "FROM readings"}).json()["error"]
+    for method, path in (("POST", "/api/do/x"), ("POST", "/api/ask/"), ("PUT", "/api/ask"), ("DELETE", "/api/devices")):
+        answer = page.request(method, path)
+        assert (answer.status_code, answer.json()["error"]) == (403, "you may look here, not change anything")
+    sign_in(page, "anna")
+    assert page.post("/api/do/x").status_code in (404, 405)
+    assert role_needed("GET", "/signin.html/../index.html") == "look"
+
+
+def test_a_wrong_name_is_answered_as_a_wrong_password(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With as many hashes, too."""
+    hashed: list[str] = []
+    real = users._scrypt
+    monkeypatch.setattr(users, "_scrypt", lambda *given: hashed.append("") or real(*given))
+    answers = [sign_in(page, name, "wrong") for name in ("anna", "nobody")]
+    assert len(hashed) == 2
+    assert [one.status_code for one in answers] == [401, 401]
+    assert answers[0].json() == answers[1].json() == {"error": "the name or the password is wrong"}
+
+
+def test_tries_are_bounded(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Then the right password has to wait as well, and costs no hash; who is signed in notices nothing."""
+    sign_in(page, "anna")
+    for _ in range(access.FAILURES_MAX):
+        assert sign_in(page, "guest", "wrong").status_code == 401
+    monkeypatch.setattr(access, "fits", lambda *_: pytest.fail("this costs time"))
+    answer = sign_in(page, "guest")
+    assert answer.status_code == 429
+    assert "wait a minute" in answer.json()["error"]
+    assert page.get("/api/me").status_code == 200
+
+
+def test_only_so_many_wait_for_their_turn(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next one is told to come back."""
+    monkeypatch.setattr(access, "WAITING_MAX", 0)
+    assert "in a few seconds" in sign_in(page, "anna").json()["error"]
+
+
+@pytest.mark.parametrize(
+    "body", [b"", b"[]", b'{"name": "anna"}', b'{"name": 1, "password": ""}', b"[" * 4000, b"\xff"]
+)
+def test_what_is_no_sign_in_is_refused(page: TestClient, body: bytes) -> None:
+    """With what one looks like; one that is too long, too."""
+    for sent in (body, body + b" " * 5000):
+        answer = page.post("/api/session", content=sent)
+        assert answer.status_code == 400
+        assert "to sign in send JSON" in answer.json()["error"]
+
+
+def test_other_sites_cannot_sign_anybody_in_or_out(page: TestClient) -> None:
+    """The checks of hosts and origins hold for the console's names elsewhere, and come first."""
+    for headers in ({"origin": "https://other.example"}, {"sec-fetch-site": "cross-site"}, {"host": "other.example"}):
+        for method in ("POST", "DELETE"):
+            assert page.request(method, "/api/session", headers=headers).status_code == 403
+    assert HOST in page.get("/", headers={"host": "other.example"}).text
+    assert page.post("/api/session", headers={"origin": f"https://{HOST}:8088"}).status_code == 400
+
+
+def test_programs_send_their_password_with_each_request(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """For metrics and Grafana only; it is hashed once. A wrong one is asked for again."""
+    hashed: list[str] = []
+    monkeypatch.setattr(access, "fits", lambda password, _: hashed.append(password) or password == WORDS)
+    for _ in range(3):
+        assert "nothing was ever started" in page.get("/metrics", auth=("guest", WORDS)).text
+        assert page.get("/grafana/alerts.yml", auth=("guest", WORDS)).status_code == 200
+    assert hashed == [WORDS]
+    assert page.get("/api/me", auth=("guest", WORDS)).status_code == 401
+    assert page.post("/grafana/x", auth=("guest", WORDS)).status_code == 403
+    for headers in ({"authorization": "Basic !"}, {"authorization": "Bearer x"}, {}):
+        answer = page.get("/metrics", headers=headers)
+        assert (answer.status_code, answer.headers["www-authenticate"][:5]) == (401, "Basic")
+    for _ in range(access.FAILURES_MAX + 1):
+        answer = page.get("/metrics", auth=("guest", "old"))
+    assert answer.status_code == 429
+    assert sign_in(page, "guest").status_code == 200
+
+
+def test_a_new_password_and_a_removed_user_end_sessions_at_once(page: TestClient, tmp_path: Path) -> None:
+    """As does another role; other people's go on."""
+    sign_in(page, "anna")
+    set_password(tmp_path, "guest", "another password")
+    assert page.get("/api/me").status_code == 200
+    set_password(tmp_path, "anna", WORDS)
+    assert page.get("/api/me").status_code == 401
+    sign_in(page, "anna")
+    remove_user(tmp_path, "anna")
+    assert page.get("/api/me").status_code == 401
+    assert sign_in(page, "anna").status_code == 401
+
+
+def test_events_end_with_the_session(tmp_path: Path) -> None:
+    """A page that was open shows nothing new to somebody who may not look any more."""
+    set_password(tmp_path, "anna", WORDS)
+    sent: list[Any] = []
+
+    async def app(_scope: Any, _receive: Any, send: Any) -> None:
+        headers = [(b"content-type", b"text/event-stream; charset=utf-8")]
+        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        await send({"type": "http.response.body", "body": b"before", "more_body": True})
+        remove_user(tmp_path, "anna")
+        for _ in range(2):
+            await send({"type": "http.response.body", "body": b"after", "more_body": True})
+
+    async def run() -> None:
+        door = Access(Users(tmp_path), elsewhere=True)
+        door._sessions.begin("token", "anna", read_users(tmp_path), asyncio.get_running_loop().time())
+        headers = [(b"cookie", b"other=1; edgewater-1=token")]
+        scope = {"path": "/api/live", "method": "GET", "headers": headers, "server": ("", 1), "client": ("", 2)}
+
+        async def send(message: Any) -> None:
+            sent.append(message)
+
+        await door(app, scope, lambda: pytest.fail("nothing is read"), send)
+
+    asyncio.run(run())
+    assert [one.get("body") for one in sent] == [None, b"before", b""]
+    assert not sent[-1].get("more_body")
+
+
+def test_this_machine_is_asked_only_where_there_are_users(tmp_path: Path) -> None:
+    """Nobody else comes in without one, also when the last one has gone."""
+    with page_of(tmp_path, "http://127.0.0.1:8088") as here, page_of(tmp_path) as elsewhere:
+        assert here.get("/api/me").json() == {"user": None, "role": "change"}
+        assert elsewhere.get("/api/me").status_code == 401
+        set_password(tmp_path, "anna", WORDS)
+        assert here.get("/api/me").status_code == 401
+        assert "Secure" not in sign_in(here, "anna").headers["set-cookie"]
+        assert here.get("/api/me").json()["user"] == "anna"
+        remove_user(tmp_path, "anna")
+        assert here.get("/api/me").json() == {"user": None, "role": "change"}
+        assert elsewhere.get("/api/me").status_code == 401
+
+
+def test_users_that_cannot_be_read_open_nothing(tmp_path: Path) -> None:
+    """A console does not start with them; one that runs keeps those it had."""
+    set_password(tmp_path, "anna", WORDS)
+    known = Users(tmp_path)
+    (tmp_path / FILE).write_text("anna admin x\n")
+    assert list(known.now()) == ["anna"]
+    with pytest.raises(StopError, match=f"{FILE}:1 is no user"):
+        Users(tmp_path)
+
+
+def test_passwords_are_kept_as_hashes_for_the_owner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Read from standard input; the role stays where none is given."""
+    for words in (["--role", "look"], []):
+        monkeypatch.setattr("sys.stdin", io.StringIO(f"{WORDS}\n"))
+        assert main(["console", "password", "guest", "--dir", str(tmp_path), *words]) == 0
+    assert read_users(tmp_path)["guest"].role == "look"
+    assert (tmp_path / FILE).stat().st_mode & 0o777 == 0o600
+    assert "plum" not in (tmp_path / FILE).read_text()
+    assert main(["console", "revoke", "guest", "--dir", str(tmp_path)]) == 0
+    assert read_users(tmp_path) == {}
+
+
+def test_a_password_is_asked_for_twice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """At a terminal; with two different ones nothing changes."""
+    terminal = io.StringIO()
+    monkeypatch.setattr(terminal, "isatty", lambda: True)
+    monkeypatch.setattr("sys.stdin", terminal)
+    typed = iter([WORDS, "another one", WORDS, WORDS])
+    monkeypatch.setattr("getpass.getpass", lambda _: next(typed))
+    command = ["console", "password", "anna", "--dir", str(tmp_path)]
+    assert main(command) == 1
+    assert read_users(tmp_path) == {}
+    assert main(command) == 0
+    assert users.fits(WORDS, read_users(tmp_path)["anna"])
+
+
+@pytest.mark.parametrize(
+    ("name", "password"),
+    [("a b", WORDS), ("", WORDS), ("a:b", WORDS), ("a", "short"), ("a", "x" * 201), ("a", "two\nlines of it")],
+)
+def test_names_and_passwords_that_cannot_be(tmp_path: Path, name: str, password: str) -> None:
+    """Refused, and nothing is written."""
+    with pytest.raises(RejectError):
+        set_password(tmp_path, name, password)
+    assert not list(tmp_path.iterdir())
+
+
+def test_letters_from_another_keyboard_are_the_same(tmp_path: Path) -> None:
+    """An umlaut may come as one character or two."""
+    user = set_password(tmp_path, "anna", "gr\u00fcne Wiese")
+    assert users.fits("gru\u0308ne Wiese", user)
+    assert not users.fits("grune Wiese", user)
+
+
+def test_up_says_where_the_console_is(tmp_path: Path) -> None:
+    """On this machine alone until somebody has a password, and then how others reach it."""
+    assert line(8088, tmp_path, "127.0.0.1") == "console http://127.0.0.1:8088"
+    assert line(0, tmp_path, "127.0.0.1").endswith("pip install 'edgewater[console]'")
+    said = line(8088, tmp_path, HOST)
+    assert said.startswith("console http://127.0.0.1:8088   (this machine only; for others: edgewater console password")
+    set_password(tmp_path, "anna", WORDS)
+    assert line(8088, tmp_path, HOST) == f"console https://{HOST}:8088"
+
+
+steps = st.lists(
+    st.tuples(
+        st.sampled_from(["begin", "find", "end", "password", "remove", "wait"]), st.integers(0, 3), st.floats(0, LIFE_S)
+    ),
+    max_size=60,
+)
+
+
+@given(steps)
+def test_a_session_is_good_exactly_as_long_as_it_should_be(taken: list[tuple[str, int, float]]) -> None:
+    """Whatever people do, in any order: compared with a list of what is true."""
+    sessions, now_s = Sessions(), 0.0
+    known = {"a": User("look", "0"), "b": User("change", "0")}
+    good: dict[str, list[Any]] = {}
+    for number, (step, which, seconds) in enumerate(taken):
+        name, token = "ab"[which % 2], str(which)
+        if step == "begin" and name in known:
+            sessions.begin(token, name, known, now_s)
+            good[token] = [name, now_s, now_s]
+        elif step == "end":
+            sessions.end(token)
+            good.pop(token, None)
+        elif step in ("password", "remove"):
+            known = {key: one for key, one in known.items() if key != name}
+            if step == "password":
+                known[name] = User("look", str(number + 1))
+            good = {key: one for key, one in good.items() if one[0] != name}
+        elif step == "wait":
+            now_s += seconds / 10
+        good = {key: one for key, one in good.items() if now_s < min(one[1] + LIFE_S, one[2] + UNUSED_S)}
+        found = sessions.find(token, known, now_s)
+        assert (found and found.name) == (good[token][0] if token in good else None)
+        if token in good:
+            good[token][2] = now_s
+
+
+def test_sessions_are_bounded() -> None:
+    """The one that was unused for longest goes; another user's stay."""
+    sessions = Sessions()
+    known = {"a": User("look", "0"), "b": User("look", "0")}
+    sessions.begin("other", "b", known, 0)
+    for number in range(EACH_MAX):
+        sessions.begin(str(number), "a", known, number)
+    sessions.find("0", known, 100)
+    sessions.begin("new", "a", known, 101)
+    assert len(sessions) == EACH_MAX + 1
+    assert sessions.find("1", known, 102) is None
+    assert all(sessions.find(token, known, 102) for token in ("0", "2", "new", "other"))

@@ -1,0 +1,205 @@
+"""The console as Grafana's Infinity data source asks it: every query of the dashboard, and what a wrong one is told."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from starlette.testclient import TestClient
+
+import lake
+from edgewater.system.status_file import StatusFile
+from edgewater_server.console import grafana
+from edgewater_server.console.app import Console
+from edgewater_server.console.grafana import Refreshes, chart_rows
+from edgewater_server.console.status_poller import Watch
+from lake.tables.aggregate import partials_from
+from tests.kit.infinity import HEADERS, Dashboard, columns_of
+from tests.kit.lake_rows import START_US, readings
+
+START_MS = START_US // 1000
+UGLY = "[a], 'b' & \"c\""
+DEVICES = ["cellar", UGLY]
+FILES = Path(grafana.__file__).parent / "files"
+DASHBOARD = json.loads((FILES / "dashboard.json").read_text("utf-8"))
+PANELS = {panel["title"] or "figures": panel for panel in DASHBOARD["panels"]}
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A lake with 500 rows of each device, and a bridge that hears one, and another that is silent."""
+    directory = tmp_path_factory.mktemp("grafana")
+    with lake.open(directory / "lake", create=True) as here:
+        for device in DEVICES:
+            rows = readings(500, device=device)
+            here.commit({"readings": rows, "readings_1m": partials_from(rows)})
+    silent = {"device": "attic", "seen_at": time.time() - 400, "rows": 8, "silent": True, "usual_s": 10.0}
+    StatusFile(directory / "run", "bridge-devices").write(known=2, silent=1, devices=[silent])
+    StatusFile(directory / "run", "bridge").write(durable_rows=500, ready=True, state="running")
+    return directory
+
+
+@pytest.fixture
+def client(directory: Path) -> Iterator[TestClient]:
+    """Infinity, with the console's address as its base URL."""
+    console = Console(Watch(directory)).app
+    with TestClient(console, base_url="http://127.0.0.1:8088", headers=HEADERS) as client:
+        yield client
+
+
+@pytest.fixture
+def board() -> Dashboard:
+    """Ten minutes of both devices and both readings."""
+    return Dashboard(START_MS, START_MS + 600_000, {"device": DEVICES, "reading": ["a", "b"], "__interval_ms": "60000"})
+
+
+def rows_of(client: TestClient, address: str) -> list[dict[str, Any]]:
+    """What an address answers."""
+    answer = client.get(address)
+    assert answer.status_code == 200, answer.text
+    found = answer.json()
+    assert isinstance(found, list)
+    return found
+
+
+def test_every_panel_gets_its_columns(client: TestClient, board: Dashboard) -> None:
+    """Rows with the selected columns, in the types that the panel says; no variable is left in a request."""
+    for title, panel in PANELS.items():
+        (target,) = panel["targets"]
+        address = board.address(target)
+        assert "%24%7B" not in address
+        assert len(columns_of(rows_of(client, address), target)) == len(target["columns"]) > 0, title
+
+
+def test_the_variables_offer_devices_and_readings(client: TestClient, board: Dashboard) -> None:
+    """Names as they are, whatever is in them, and readings of the chosen devices."""
+    found = {
+        one["name"]: columns_of(rows_of(client, board.address(query)), query)
+        for one in DASHBOARD["templating"]["list"]
+        if one["type"] == "query"
+        for query in [one["query"]["infinityQuery"]]
+    }
+    assert set(found["device"]["device"]) == {*DEVICES, "attic"}
+    assert found["reading"] == {"name": ["a", "b"]}
+
+
+def test_a_chart_is_what_the_consoles_is(client: TestClient, board: Dashboard) -> None:
+    """Every value counts once, in order of time, as Grafana's alerts demand; one panel has one reading."""
+    board.variables["reading"] = "a"
+    (target,) = PANELS["$reading"]["targets"]
+    rows = rows_of(client, board.address(target))
+    assert [row["time"] for row in rows] == sorted(row["time"] for row in rows)
+    assert {row["device"] for row in rows} == set(DEVICES)
+    assert {row["name"] for row in rows} == {"a"}
+    assert len({(row["time"], row["device"]) for row in rows}) == len(rows)
+    series = {"device": UGLY, "from": START_MS / 1000, "to": START_MS / 1000 + 600, "points": 10, "name": "a"}
+    one = client.get("/api/series", params=series).json()["readings"][0]
+    own = [row for row in rows if row["device"] == UGLY]
+    assert [(row["time"], row["mean"] * row["count"]) for row in own] == [
+        (at * 1000, pytest.approx(total)) for at, total in zip(one["at"], one["sum"], strict=True)
+    ]
+
+
+def test_an_alert_leaves_out_what_only_pages_know(client: TestClient, board: Dashboard) -> None:
+    """Grafana evaluates alerts without a page, so the interval is not put in."""
+    del board.variables["__interval_ms"]
+    (target,) = PANELS["$reading"]["targets"]
+    assert "__interval_ms" in board.address(target)
+    assert rows_of(client, board.address(target))
+
+
+def test_a_gap_is_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A row without values ends the line where some are missing that usually come."""
+
+    def series(*_: Any) -> dict[str, Any]:
+        one = {"name": "a", "at": [0, 20, 40, 200, 220], "count": [2] * 5, "sum": [3.0] * 4 + [None], "min": [1.0] * 5}
+        return {"step": 10, "readings": [{**one, "max": [2.0] * 5}]}
+
+    monkeypatch.setattr("edgewater_server.console.device_history.series", series)
+    rows = chart_rows(None, ["d"], 0, 300, 30, [])  # type: ignore[arg-type]
+    assert [(row["time"], row["mean"]) for row in rows] == [
+        (0, 1.5), (20_000, 1.5), (40_000, 1.5), (50_000, None), (200_000, 1.5), (220_000, None),
+    ]  # fmt: skip
+
+
+def test_numbers_of_a_question_are_numbers(client: TestClient) -> None:
+    """Sums of whole numbers and decimals too; what JSON has no number for is null, and text stays text."""
+    sql = "SELECT sum(seq) AS whole, 1.5 AS decimal, 'nan'::DOUBLE AS none, 'NaN' AS text, max(ts) AS at FROM readings"
+    (row,) = rows_of(client, f"/grafana/query?sql={sql}")
+    assert isinstance(row.pop("whole"), float)
+    assert row.pop("at").endswith("Z")
+    assert row == {"decimal": 1.5, "none": None, "text": "NaN"}
+
+
+def test_panels_of_one_refresh_see_one_snapshot(directory: Path, client: TestClient) -> None:
+    """While rows land between their questions; the next refresh sees them."""
+    count = "/grafana/query?sql=SELECT count(*) AS n FROM readings&refresh="
+    before = rows_of(client, f"{count}1")
+    with lake.open(directory / "lake") as here:
+        here.commit({"readings": readings(10, device="later")})
+    assert rows_of(client, f"{count}1") == before
+    assert rows_of(client, f"{count}2")[0]["n"] == rows_of(client, count)[0]["n"] == before[0]["n"] + 10
+
+
+def test_snapshots_are_kept_for_a_moment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Few of them, and not for long: who shows a fixed time sees new rows, too."""
+    now_s = 0.0
+    monkeypatch.setattr(grafana.time, "monotonic", lambda: now_s)
+    made = iter(range(1000))
+    refreshes = Refreshes(lambda: next(made))  # type: ignore[arg-type, return-value]
+    assert [refreshes.snapshot(name) for name in ("a", "b", "a", "")] == [0, 1, 0, 2]
+    now_s = grafana.SNAPSHOT_KEPT_S
+    assert refreshes.snapshot("a") == 3
+    for number in range(grafana.SNAPSHOTS_MAX):
+        refreshes.snapshot(str(number))
+    assert refreshes.snapshot("a") == 4 + grafana.SNAPSHOTS_MAX
+
+
+@pytest.mark.parametrize(
+    ("address", "says"),
+    [
+        ("query?sql=DROP TABLE readings", "SELECT"),
+        ("query", "sql=SELECT"),
+        ("series?device=cellar&from=now&to=1", "from='now' is no time"),
+        ("series?from=0&to=1", "which device"),
+        ("series?from=0&to=1" + "&device=x" * 21, "devices of one chart"),
+    ],
+)
+def test_a_wrong_question_is_refused(client: TestClient, address: str, says: str) -> None:
+    """With the reason, by the guard of the console's own questions."""
+    answer = client.get(f"/grafana/{address}")
+    assert answer.status_code == 400
+    assert says in answer.json()["error"]
+
+
+def test_a_question_reads_no_files(client: TestClient, tmp_path: Path) -> None:
+    """Only tables."""
+    (tmp_path / "own.csv").write_text("a\n1\n")
+    answer = client.get(f"/grafana/query?sql=FROM read_csv('{tmp_path}/own.csv')")
+    assert answer.status_code == 400
+
+
+def test_an_answer_that_is_too_large_is_refused(client: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would be kept in memory."""
+    monkeypatch.setattr(grafana, "ANSWER_BYTES_MAX", 1000)
+    answer = client.get("/grafana/query?sql=FROM readings")
+    assert answer.status_code == 400
+    assert "LIMIT" in answer.json()["error"]
+
+
+def test_metrics_and_files_are_there(client: TestClient, tmp_path: Path) -> None:
+    """As Prometheus and people fetch them; without a stack there are no metrics, so that Prometheus calls it down."""
+    metrics = client.get("/metrics")
+    assert metrics.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
+    assert 'edgewater_bridge_rows_total{part="bridge"} 500\n' in metrics.text
+    assert 'edgewater_disk_size_bytes{holds="stack"}' in metrics.text
+    assert 'edgewater_device_silent{device="attic"} 1\n' in client.get("/metrics?devices=all").text
+    assert client.get("/grafana/dashboard.json").json() == DASHBOARD
+    assert client.get("/grafana/alerts.yml").text == (FILES / "alerts.yml").read_text("utf-8")
+    with TestClient(Console(Watch(tmp_path)).app, base_url="http://127.0.0.1:8088") as nothing:
+        for address in ("/metrics", "/grafana/status"):
+            assert nothing.get(address).status_code == 503

@@ -1,0 +1,176 @@
+"""A file that comes with the browser: what the page shows of it, what it refuses, and that it is not kept."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from starlette.testclient import TestClient
+
+from edge_agent.cli.import_files import default_name
+from edgewater_server.console import import_api, uploads
+from edgewater_server.console.app import Console
+from edgewater_server.console.import_preview import called
+from edgewater_server.console.status_poller import Watch
+from edgewater_server.console.uploads import Uploads
+from tests.kit.wait import until
+
+CELLAR = """\
+Zeit;Anlage;Temperatur (°C);Zähler;Bemerkung
+25.10.2026 01:30;Kessel <b>7</b>;71,5;1.204,5;
+25.10.2026 01:40;Kessel <b>7</b>;71,5;1.205,5;Filter
+nie;Kessel <b>7</b>;71,5;1.205,5;
+""".encode()
+OPEN = b"time,t\n03/04/2024 10:00,1.5\n04/04/2024 10:00,1.6\n"
+
+
+@pytest.fixture
+def page(tmp_path: Path) -> Iterator[TestClient]:
+    """The console of a directory where nothing runs."""
+    (tmp_path / "run").mkdir()
+    with TestClient(Console(Watch(tmp_path)).app, base_url="http://127.0.0.1") as client:
+        yield client
+
+
+def come(page: TestClient, name: str, content: bytes) -> str:
+    """Bring a file; the id of it."""
+    announced = page.post("/api/do/file", json={"name": name, "bytes": len(content)})
+    assert announced.status_code == 200, announced.text
+    identifier: str = announced.json()["id"]
+    assert page.post(f"/api/do/file/{identifier}", content=content).status_code == 200
+    return identifier
+
+
+def settled(page: TestClient, identifier: str) -> Any:
+    """How it is when nothing is at work on it."""
+
+    def found() -> Any:
+        now = page.get(f"/api/import/{identifier}").json()
+        return None if now["state"] in ("reading", "importing") else now
+
+    return until(found, what="the end of the work")
+
+
+def test_what_was_understood_stands_beside_what_the_file_says(page: TestClient, tmp_path: Path) -> None:
+    """Each column with its first value, what it is and what lands; and lines that cannot be read."""
+    now = settled(page, come(page, "Keller 7.csv", CELLAR))
+    found = now["found"]
+    assert [(one["first"], one["meaning"], one["lands"], one["unit"]) for one in found["columns"]] == [
+        ("25.10.2026 01:30", "time", 1792891800.0, ""),
+        ("Kessel <b>7</b>", "reading", "Kessel <b>7</b>", ""),
+        ("71,5", "reading", 71.5, "°C"),
+        ("1.204,5", "reading", 1204.5, ""),
+        ("Filter", "reading", "Filter", ""),
+    ]
+    assert (now["state"], found["rows"], found["device"], found["zone_is_open"]) == ("read", 3, "Keller-7", True)
+    assert (found["unreadable"]["count"], found["unreadable"]["lines"][0]["line"]) == (1, 4)
+    assert now["command"] == f"edgewater import 'Keller 7.csv' --dir {tmp_path}"
+
+
+def test_a_column_can_name_the_devices(page: TestClient) -> None:
+    """What is said on the page is an option of the command, and the file is read again with it."""
+    identifier = come(page, "keller.csv", CELLAR)
+    settled(page, identifier)
+    said = {"device_column": "Anlage", "timezone": "Europe/Berlin", "columns": ["Temperatur (°C)"]}
+    assert page.post(f"/api/do/plan/{identifier}", json={"options": said}).status_code == 200
+    now = settled(page, identifier)
+    assert [one["meaning"] for one in now["found"]["columns"]] == ["time", "device", "reading", "left out", "left out"]
+    assert now["found"]["columns"][0]["lands"] == 1792891800.0 - 7200
+    assert "--device-column=Anlage --timezone=Europe/Berlin '--columns=Temperatur (°C)'" in now["command"]
+
+
+def test_what_only_a_person_knows_is_asked(page: TestClient) -> None:
+    """With each answer's rows; nothing can be imported before."""
+    identifier = come(page, "a.csv", OPEN)
+    question = settled(page, identifier)["found"]["question"]
+    assert "no row says which is day and month" in question["subject"]
+    assert [one["rows"][0][0] for one in question["answers"]] == ["2024-04-03 10:00:00", "2024-03-04 10:00:00"]
+    assert page.post(f"/api/do/import/{identifier}", json={}).status_code == 400
+    answer = question["answers"][1]
+    page.post(f"/api/do/plan/{identifier}", json={"options": {answer["field"]: answer["value"]}})
+    assert settled(page, identifier)["found"]["columns"][0]["lands"] == 1709546400.0
+
+
+@pytest.mark.parametrize("content", [b"", b"\x00\x01\x02", b"hello\n", b"PK\x03\x04broken"])
+def test_a_file_that_is_no_table_is_refused_in_the_words_of_the_command(page: TestClient, content: bytes) -> None:
+    """And the page goes on."""
+    now = settled(page, come(page, "-x.csv", content))
+    assert now["state"] == "failed"
+    assert "-x.csv" in now["said"]
+    assert "/" not in now["said"].replace("-x.csv", "")
+
+
+@pytest.mark.slow
+def test_where_nothing_runs_the_import_says_what_to_start(page: TestClient) -> None:
+    """The file stays, to try again."""
+    identifier = come(page, "-keller.csv", CELLAR)
+    settled(page, identifier)
+    for _ in range(2):
+        assert page.post(f"/api/do/import/{identifier}", json={}).status_code == 200
+        now = settled(page, identifier)
+        assert now["state"] == "failed"
+        assert "does not run; start it in another terminal: edgewater up" in now["said"]
+
+
+@pytest.mark.parametrize("name", ["", ".", "..", "../a.csv", "/etc/a.csv", "a\0b", "ä" * 128])
+def test_a_name_is_one_and_leads_nowhere(page: TestClient, name: str) -> None:
+    """The file's own, without a folder."""
+    answer = page.post("/api/do/file", json={"name": name, "bytes": 1})
+    assert answer.status_code == 400
+    assert "is no name of a file" in answer.json()["error"]
+
+
+def test_too_much_is_refused_before_it_comes(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """By its size, or because the disk has no room for it and what still comes; the message has a way that works."""
+    large = {"name": "a.csv", "bytes": uploads.BYTES_MAX + 1}
+    assert "may bring 4,000 MB; take `edgewater import`" in page.post("/api/do/file", json=large).json()["error"]
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=uploads.BYTES_LEFT + 2_000_000))
+    assert page.post("/api/do/file", json={"name": "a.csv", "bytes": 2_000_000}).status_code == 200
+    answer = page.post("/api/do/file", json={"name": "a.csv", "bytes": 1_000_000})
+    assert "has room for 0 MB" in answer.json()["error"]
+
+
+def test_a_file_that_is_not_as_announced_is_not_kept(page: TestClient, tmp_path: Path) -> None:
+    """Longer, or shorter."""
+    for content in (b"1", b"123"):
+        identifier = page.post("/api/do/file", json={"name": "a.csv", "bytes": 2}).json()["id"]
+        answer = page.post(f"/api/do/file/{identifier}", content=content)
+        assert "changed while it was read" in answer.json()["error"]
+        assert "not here any more" in page.get(f"/api/import/{identifier}").json()["error"]
+    assert list((tmp_path / "uploads").rglob("*.csv")) == []
+
+
+def test_only_some_files_are_kept(page: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The one that was not used for longest goes for a new one, and all that nobody uses after a while."""
+    found = [come(page, f"{number}.csv", CELLAR) for number in range(uploads.FILES_MAX + 1)]
+    assert "not here any more" in page.get(f"/api/import/{found[0]}").json()["error"]
+    assert settled(page, found[1])["state"] == "read"
+    assert len(list((tmp_path / "uploads").rglob("*.csv"))) == uploads.FILES_MAX
+    monkeypatch.setattr(import_api, "IDLE_S", -1.0)
+    page.post("/api/do/file", json={"name": "last.csv", "bytes": 1})
+    until(lambda: not list((tmp_path / "uploads").rglob("*.csv")), what="nothing left")
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.b.csv.gz", "a.ZIP", "a.xlsx", ".csv", "a"])
+def test_a_device_is_called_as_the_command_calls_it(name: str) -> None:
+    """The page may not import the device's side, so it says it again."""
+    assert called(Path(name)) == default_name(Path(name))
+
+
+def test_what_a_killed_console_left_is_removed(tmp_path: Path) -> None:
+    """And what another one still uses is not."""
+    left = tmp_path / "uploads" / "left"
+    left.mkdir(parents=True)
+    (left / "a.csv").touch()
+    first = Uploads(tmp_path)
+    place = first.place("b.csv", 1)
+    second = Uploads(tmp_path)
+    assert not left.exists()
+    assert place.is_dir()
+    del first
+    assert not place.exists()
+    assert second.place("c.csv", 1).is_dir()

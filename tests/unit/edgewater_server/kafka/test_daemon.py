@@ -1,0 +1,120 @@
+"""Nodes that are started again, and the cluster in the background: found, refused, ended. Kafka is played."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import SettingsError, StopError
+from edgewater.system.status_file import StatusFile
+from edgewater_server.cli.brokers import add_kafka_commands
+from edgewater_server.kafka.cluster import KafkaSettings, Restarts
+from edgewater_server.kafka.daemon import down, running, up
+from edgewater_server.status.data_directory import holder
+from tests.kit.wait import DEADLINE_S, until
+
+PLAYED = """
+import signal, sys, time
+from edgewater_server.status.data_directory import DirectoryLock
+from edgewater.system.status_file import StatusFile
+from pathlib import Path
+lock = DirectoryLock(Path(sys.argv[1]).parent)
+time.sleep(float(sys.argv[2]))
+ending = []
+signal.signal(signal.SIGTERM, lambda *_: ending.append(1))
+status = StatusFile(sys.argv[1], "kafka")
+while not ending:
+    settings = {"nodes": 1, "heap_mib": 384}
+    status.write(
+        host="h", port=9, bootstrap_servers="h:9", settings=settings, ports={"1": 9}, pids={"1": 1}, ends={}
+    )
+    time.sleep(0.02)
+"""
+
+
+def test_a_node_that_keeps_ending_is_started_after_longer_and_longer_pauses() -> None:
+    """1 s, 2 s ... 30 s; after a good minute the next pause is short again. Each end counts."""
+    restarts, now_s, pauses = Restarts(), 100.0, []
+    for _ in range(7):
+        began_s = now_s
+        while not restarts.due([2], now_s):
+            now_s += 0.5
+        pauses.append(now_s - began_s)
+    assert pauses == [1, 2, 4, 8, 16, 30, 30]
+    assert restarts.ends == {2: 7}
+    now_s += 61
+    assert restarts.due([2], now_s) == []
+    assert restarts.due([2], now_s + 1) == [2]
+    assert restarts.due([], now_s + 2) == []
+
+
+def test_up_finds_what_runs_and_down_ends_it(tmp_path: Path) -> None:
+    """A second `up` changes nothing; other settings are an error that says how to end it."""
+    command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "0.3"]
+    assert running(tmp_path) is None
+    assert down(tmp_path) is False
+    found, started = up(tmp_path, KafkaSettings(), command, {})
+    try:
+        assert started
+        assert found["bootstrap_servers"] == "h:9"
+        again, started = up(tmp_path, KafkaSettings(), ["false"], {"nodes": "1", "port": "0"})
+        assert (again["pid"], started) == (found["pid"], False)
+        with pytest.raises(
+            SettingsError, match=r"nodes 1 \(asked: 3\), heap_mib 384 \(asked: 512\).* edgewater kafka down"
+        ):
+            up(tmp_path, KafkaSettings(nodes=3), command, {"nodes": 3, "heap_mib": "512"})
+    finally:
+        assert down(tmp_path) is True
+        os.waitpid(found["pid"], 0)
+    assert running(tmp_path) is None
+
+
+@pytest.mark.slow
+def test_what_is_only_starting_is_waited_for_and_can_be_ended(tmp_path: Path) -> None:
+    """A second `up` starts no second cluster; `down` finds it before it serves."""
+    command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "2"]
+    with subprocess.Popen(command) as process:
+        until(lambda: holder(tmp_path) == process.pid, what="the lock")
+        assert running(tmp_path) is None
+        found, started = up(tmp_path, KafkaSettings(), ["false"], {})
+        assert (found["pid"], started) == (process.pid, False)
+        assert down(tmp_path) is True
+        assert process.wait(DEADLINE_S) == 0
+    command[-1] = "3600"
+    with subprocess.Popen(command) as process:
+        until(lambda: holder(tmp_path) == process.pid, what="the lock")
+        assert down(tmp_path) is True
+        assert process.wait(DEADLINE_S) == -15
+
+
+def test_what_does_not_come_up_says_why(tmp_path: Path) -> None:
+    """Its last words, and where the rest is."""
+    command = [sys.executable, "-c", "print('the disk is full'); raise SystemExit(3)"]
+    with pytest.raises(StopError, match=r"did not start.*kafka\.log:\nthe disk is full"):
+        up(tmp_path, KafkaSettings(), command, {})
+
+
+def test_the_status_of_a_dead_process_is_not_taken_for_one_that_runs(tmp_path: Path) -> None:
+    """After a power cut the file is there."""
+    StatusFile(tmp_path / "run", "kafka").write(ports={}, port=9)
+    path = tmp_path / "run" / "kafka.json"
+    process = subprocess.Popen([sys.executable, "-c", ""])
+    process.wait()
+    path.write_text(path.read_text().replace(f'"pid":{os.getpid()}', f'"pid":{process.pid}'))
+    assert running(tmp_path) is None
+    path.write_text("nonsense")
+    assert running(tmp_path) is None
+
+
+def test_the_commands_are_there() -> None:
+    """Options as `kafka run` has them."""
+    import argparse
+
+    parser = argparse.ArgumentParser()
+    add_kafka_commands(parser)
+    arguments = parser.parse_args(["up", "--dir", "d", "--nodes", "3"])
+    assert (arguments.nodes, arguments.dir) == ("3", Path("d"))

@@ -1,0 +1,133 @@
+"""Compaction run by hand for tests: a store in a directory, a clock of its own, one look at a time.
+
+**Delivery** and **Bounds**: test data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from edgewater_server.log_server.batch_records import records_of
+from edgewater_server.log_server.batches import HEADER_BYTES, parse_header
+from edgewater_server.log_server.compression import unpack
+from edgewater_server.log_server.group_commit import Durability
+from edgewater_server.log_server.maintenance import Upkeep
+from edgewater_server.log_server.partition import Partition
+from edgewater_server.log_server.settings import LogSettings
+from edgewater_server.log_server.store import Store
+
+from .log_records import make_batch, sync
+
+__all__ = ["COMPACTED", "Clock", "Kept", "World", "read_all", "world_in"]
+
+COMPACTED = {"cleanup.policy": "compact", "segment.bytes": "4096", "min.cleanable.dirty.ratio": "0"}
+Kept = dict[int, tuple[bytes | None, bytes | None]]
+"""Offset -> (key, value)."""
+
+
+class Clock:
+    """A clock that stands until it is moved."""
+
+    def __init__(self) -> None:
+        self.ms = 1_000_000
+
+    def time_us(self) -> int:
+        """Microseconds since 1970."""
+        return self.ms * 1000
+
+    def monotonic_s(self) -> float:
+        """Seconds."""
+        return self.ms / 1000
+
+
+class World:
+    """A store with one topic `t` of one partition, and its upkeep."""
+
+    def __init__(self, store: Store, upkeep: Upkeep, loop: asyncio.AbstractEventLoop, clock: Clock) -> None:
+        self.store, self.upkeep, self.loop, self.clock = store, upkeep, loop, clock
+
+    @property
+    def partition(self) -> Partition:
+        """The partition."""
+        return self.store.topics["t"].partitions[0]
+
+    def put(self, *records: tuple[bytes | None, bytes | None], attributes: int = 0, producer: int = -1) -> int:
+        """Append one batch of (key, value), synced; its first offset."""
+        keys, values = zip(*records, strict=True)
+        sequence = self.partition.next_offset if producer >= 0 else -1
+        times = [self.clock.ms] * len(values)
+        batch = make_batch(
+            values,
+            keys=keys,
+            attributes=attributes,
+            producer=producer,
+            epoch=min(0, producer),
+            sequence=sequence,
+            timestamps=times,
+        )
+        _, appended = self.store.append("t", 0, batch, self.clock.ms)
+        sync(self.partition)
+        return appended.base_offset
+
+    def roll(self) -> None:
+        """Finish the last segment, so that it may be compacted."""
+        self.partition.roll()
+        sync(self.partition)
+        sync(self.partition)
+
+    def look(self) -> None:
+        """One look of the upkeep."""
+        self.loop.run_until_complete(self.upkeep.look())
+        sync(self.partition)
+
+
+@contextmanager
+def world_in(directory: Path, configs: dict[str, str] | None = None, **settings: object) -> Iterator[World]:
+    """A store in `directory`; the topic is made where it does not exist."""
+    loop, clock = asyncio.new_event_loop(), Clock()
+    durability = Durability(loop)
+    known = LogSettings(dir=directory, **{"compaction_bytes_per_s": 1 << 40, **settings})  # type: ignore[arg-type]
+    try:
+        with Store(known, durability) as store:
+            if "t" not in store.topics:
+                store.create_topic("t", 1, COMPACTED if configs is None else configs)
+            for partition in store.topics["t"].partitions:
+                partition.mark = lambda _: None  # rounds are run by hand
+            upkeep = Upkeep(store, known, clock)
+            yield World(store, upkeep, loop, clock)
+            upkeep.close()
+    finally:
+        durability.stop()
+        loop.close()
+
+
+def read_all(partition: Partition, start: int = 0) -> Kept:
+    """Every record from `start` on as a reader meets them; asserts that batches come in order and never twice."""
+    found: Kept = {}
+    offset = max(start, partition.log_start_offset)
+    while offset < partition.synced_offset:
+        data = partition.read(offset, 3000, whole_first=True)
+        assert data, f"nothing at {offset}, below the end {partition.synced_offset}"
+        position = 0
+        while position < len(data):
+            header = parse_header(data, position)
+            batch = data[position : position + header.size]
+            for record in records_of(header.records, unpack(header.compression, batch[HEADER_BYTES:], 1 << 24)):
+                at = header.base_offset + record.offset_delta
+                if at >= start:
+                    assert at not in found
+                    found[at] = (record.key, None if record.tombstone else _value(batch, header.compression, record))
+            assert header.next_offset > offset, "a reader always goes on"
+            offset = header.next_offset
+            position += header.size
+    return found
+
+
+def _value(batch: bytes, compression: int, record: object) -> bytes:
+    """The value of a record of `make_batch`: what is between its key and the last byte (no headers)."""
+    payload = unpack(compression, batch[HEADER_BYTES:], 1 << 24)
+    text = payload[record.start : record.end - 1]  # type: ignore[attr-defined]
+    return text.rsplit(b"|", 1)[-1]

@@ -1,0 +1,62 @@
+"""Commits of consumer groups that nobody uses any more come to an end: they keep the log from being trimmed."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from edgewater_server.log_server.catalog import CommittedOffset, Offsets
+from edgewater_server.log_server.group_coordinator import IDLE_KEPT_S, Coordinator
+from edgewater_server.log_server.group_member import Joining
+from edgewater_server.log_server.settings import LogSettings
+
+DAY_S = 24 * 3600
+READER = Joining(
+    member_id="", instance_id=None, client_id="c", client_host="h", session_timeout_s=60.0, rebalance_timeout_s=60.0,
+    protocol_type="consumer", protocols=(("range", b""),),
+)  # fmt: skip
+
+
+def days(directory: Path, count: int, *, reads: str = "", commits: str = "") -> list[str]:
+    """The log starts, runs for so many days with a member or commits of a group, and ends; the groups it has."""
+
+    async def run() -> list[str]:
+        offsets = Offsets(directory)
+        coordinator = Coordinator(LogSettings(), offsets, asyncio.get_running_loop())
+        if reads:
+            coordinator.join(reads, READER, invite=False)
+        for _ in range(count):
+            if commits:
+                coordinator.commit(commits, [CommittedOffset("t", 0, 5)])
+            coordinator.expire(DAY_S)
+        coordinator.close()
+        offsets.close()
+        offsets = Offsets(directory)
+        left = sorted(offsets.groups())
+        offsets.close()
+        return left
+
+    return asyncio.run(run())
+
+
+def test_a_group_without_members_is_forgotten_after_a_week(tmp_path: Path) -> None:
+    """Whatever restarts are in between; one with a member or with new commits stays, and its time begins anew."""
+    assert days(tmp_path, 1, commits="console") == ["console"]
+    assert days(tmp_path, 1, commits="job") == ["console", "job"]
+    assert days(tmp_path, 5, commits="job") == ["console", "job"]
+    assert days(tmp_path, 1, reads="job") == ["job"]
+    assert days(tmp_path, IDLE_KEPT_S // DAY_S - 1) == ["job"]
+    assert days(tmp_path, 1) == []
+
+
+def test_what_changes_nothing_is_not_written(tmp_path):
+    """An idle stack commits the same offsets for ever."""
+    offsets, log = Offsets(tmp_path), tmp_path / "offsets.sqlite-wal"
+    offsets.commit("g", [CommittedOffset("t", 0, 5, -1, "")])
+    before = log.stat().st_size
+    offsets.commit("g", [CommittedOffset("t", 0, 5, -1, "")])
+    offsets.expire([], 60, 600)
+    assert log.stat().st_size == before
+    offsets.commit("g", [changed := CommittedOffset("t", 0, 6, 2, "note")])
+    assert offsets.committed("g") == {("t", 0): changed}
+    offsets.close()

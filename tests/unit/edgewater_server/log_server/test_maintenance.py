@@ -1,0 +1,162 @@
+"""Upkeep: what expires, what is sealed while nobody writes, and what a start has to read of a large log."""
+
+from __future__ import annotations
+
+import errno
+import os
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from edgewater_server.log_server.batches import validate
+from edgewater_server.log_server.maintenance import expired_below
+from edgewater_server.log_server.partition import SEAL_EVERY_BYTES
+from edgewater_server.log_server.segment import Segment
+from edgewater_server.log_server.settings import LogSettings
+from edgewater_server.log_server.topic_config import TopicConfig
+
+from .log_compacting import read_all, world_in
+from .log_records import make_batch, make_partition, sync
+
+MIB = 1 << 20
+LARGE_BYTES = 200 * MIB
+
+
+def segments(directory: Path, *sizes_and_times: tuple[int, int]) -> list[Segment]:
+    """Segments of ten offsets each."""
+    found = []
+    for number, (size, time_ms) in enumerate(sizes_and_times):
+        segment = Segment(directory, number * 10)
+        segment.size = segment.synced_size = size
+        segment.next_offset = number * 10 + 10
+        segment.max_timestamp = time_ms
+        found.append(segment)
+    return found
+
+
+def config(**limits: int) -> TopicConfig:
+    """A topic's settings with these limits."""
+    return replace(TopicConfig.of({}, LogSettings()), **limits)  # type: ignore[arg-type]
+
+
+def test_what_is_past_its_retention(tmp_path: Path) -> None:
+    """By age whole segments from the front, the last one too; by size never the last; nothing without limits."""
+    found = segments(tmp_path, (100, 1000), (100, 2000), (100, 1500), (100, 3000))
+    for limits, now_ms, expected in (
+        ({}, 10**12, 0),
+        ({"retention_ms": 1000}, 2000, 0),
+        ({"retention_ms": 1000}, 2001, 10),
+        ({"retention_ms": 1000}, 3001, 30),
+        ({"retention_ms": 1000}, 4001, 40),
+        ({"retention_ms": 0}, 4001, 40),
+        ({"retention_bytes": 400}, 0, 0),
+        ({"retention_bytes": 301}, 0, 0),
+        ({"retention_bytes": 300}, 0, 10),
+        ({"retention_bytes": 0}, 0, 30),
+        ({"retention_bytes": 200, "retention_ms": 1000}, 2001, 20),
+    ):
+        assert expired_below(found, config(**limits), synced_offset=40, now_ms=now_ms) == expected, (limits, now_ms)
+    assert expired_below(found, config(retention_ms=0), synced_offset=39, now_ms=9999) == 30, "unsynced records stay"
+
+
+def test_records_without_a_time_expire_by_their_file(tmp_path: Path) -> None:
+    """Where producers set no timestamps, the time of the last write counts, as in Apache Kafka."""
+    (segment,) = segments(tmp_path, (100, -1))
+    segment.path.write_bytes(b"x")
+    os.utime(segment.path, (5, 5))
+    assert expired_below([segment], config(retention_ms=1000), synced_offset=10, now_ms=6000) == 0
+    assert expired_below([segment], config(retention_ms=1000), synced_offset=10, now_ms=6001) == 10
+
+
+def test_expiry_is_counted_and_durable(tmp_path: Path) -> None:
+    """What goes is counted in records and bytes; after a restart the log begins behind it and goes on at its end."""
+    with world_in(tmp_path, {"segment.bytes": "4096", "retention.ms": "1000"}) as world:
+        for _ in range(10):
+            world.put((None, b"|" + b"x" * 1500))
+        stored = world.partition.bytes_stored
+        world.look()
+        assert world.upkeep.expired.records == 0
+        world.clock.ms += 1001
+        world.look()
+        sync(world.partition)
+        world.look()
+        assert (world.upkeep.expired.records, world.upkeep.expired.bytes) == (10, stored)
+        assert world.partition.bytes_stored == 0
+    with world_in(tmp_path) as world:
+        assert (world.partition.log_start_offset, world.partition.next_offset) == (10, 10)
+
+
+def test_what_could_not_be_deleted_goes_with_the_next_look(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A full disk has no room for the empty segment that keeps the offset."""
+    with world_in(tmp_path, {}) as world:
+        world.put((None, b"|1"))
+        with monkeypatch.context() as full:
+            full.setattr(world.partition, "roll", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+            world.store.delete_records("t", 0, 1)
+        assert world.partition.bytes_stored > 0
+        for _ in range(2):
+            world.look()
+            sync(world.partition)
+        assert world.partition.bytes_stored == 0
+
+
+def test_segments_end_by_their_span_of_time(tmp_path: Path) -> None:
+    """segment.ms between the first record of a segment and the next record finishes it, as in Apache Kafka."""
+    with world_in(tmp_path, {"segment.ms": "1000"}) as world:
+        world.put((None, b"|1"))
+        world.clock.ms += 1000
+        world.put((None, b"|2"))
+        assert len(world.partition.segments) == 1
+        world.clock.ms += 1
+        world.put((None, b"|3"))
+        assert len(world.partition.segments) == 2
+        assert len(read_all(world.partition)) == 3
+
+
+def test_a_quiet_partition_is_sealed(tmp_path: Path) -> None:
+    """What took nothing between two looks costs no scan after kill -9."""
+    with world_in(tmp_path, {}) as world:
+        world.put((None, b"|1"))
+        world.look()
+        assert not list(tmp_path.glob("t-0/*.seal"))
+        world.look()
+        assert list(tmp_path.glob("t-0/*.seal"))
+    again = make_partition(tmp_path / "t-0")
+    assert (again.next_offset, again.bytes_scanned) == (1, 0)
+    again.close()
+
+
+def test_a_start_reads_little_of_a_large_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After kill -9 of a log of 200 MB only what followed the last seal is read: counted are the bytes of all reads."""
+    partition = make_partition(tmp_path / "t-0", segment_bytes=64 * MIB)
+    value = os.urandom(MIB // 4)
+    number = 0
+    while partition.bytes_stored < LARGE_BYTES:
+        batch = make_batch([value], producer=5, epoch=0, sequence=number)
+        partition.append(validate(batch), batch, None)
+        number += 1
+        if number % 8 == 0:
+            sync(partition)
+    sync(partition)
+    partition.close()
+    read = 0
+    pread = os.pread
+
+    def counted(descriptor: int, length: int, position: int) -> bytes:
+        nonlocal read
+        data = pread(descriptor, length, position)
+        read += len(data)
+        return data
+
+    monkeypatch.setattr(os, "pread", counted)
+    again = make_partition(tmp_path / "t-0", segment_bytes=64 * MIB)
+    assert again.next_offset == number
+    assert again.bytes_scanned <= SEAL_EVERY_BYTES + MIB
+    assert read <= SEAL_EVERY_BYTES + 3 * MIB
+    seals = sum(path.stat().st_size for path in (tmp_path / "t-0").glob("*.seal"))
+    assert seals < LARGE_BYTES / 500
+    repeated = make_batch([value], producer=5, epoch=0, sequence=number - 1)
+    assert again.append(validate(repeated), repeated, None).base_offset == number - 1, "producers are known"
+    again.close()

@@ -1,0 +1,88 @@
+"""The shape of requests: what a count or a length says is checked before anything is made of it."""
+
+from __future__ import annotations
+
+import struct
+
+import pytest
+
+from edgewater.errors import DecodeError
+from edgewater_server.log_server import request_validation
+from edgewater_server.log_server.request_validation import (
+    ELEMENTS_MAX,
+    TAGGED_MAX,
+    Array,
+    Plan,
+    Tags,
+    Text,
+    check_shape,
+    joined,
+)
+
+STRING = Text(wide=False, compact=False, nullable=False)
+PLAN: Plan = (4, STRING, Array(compact=False, nullable=True, element=(STRING, Array(False, False, (4,)))))
+COMPACT: Plan = (Array(compact=True, nullable=False, element=(Text(False, True, False), Tags())), Tags())
+
+
+def body(count: int, rest: bytes = b"") -> bytes:
+    """Bytes for PLAN with an array of `count`."""
+    return struct.pack(">ih2si", 1, 2, b"ab", count) + rest
+
+
+def test_what_fits_is_taken() -> None:
+    """Nested arrays, null where it may be, and whatever follows."""
+    one = struct.pack(">h1sii", 1, b"x", 1, 7)
+    for data in (body(2, one * 2), body(-1), body(0), body(0, b"more")):
+        assert check_shape(PLAN, memoryview(data), 0) == 0
+    compact = b"\x02\x02a\x00" + b"\x01\x05\x02xx"
+    check_shape(COMPACT, memoryview(compact), 0)
+
+
+@pytest.mark.parametrize(
+    ("plan", "data", "reason"),
+    [
+        (PLAN, body(2**31 - 1), "more than 50000 elements"),
+        (PLAN, body(-2), "length of -2"),
+        (PLAN, body(3, struct.pack(">h1sii", 1, b"x", 1, 7)), "ends early"),
+        (PLAN, body(1, struct.pack(">h1si", 1, b"x", -1)), "length of -1"),
+        (PLAN, body(1, struct.pack(">h1si", 1, b"x", 40_000)), "160000 bytes follow"),
+        (PLAN, body(1, struct.pack(">h", 32_767)), "32767 bytes follow"),
+        (PLAN, struct.pack(">ih", 1, -1), "length of -1"),
+        (PLAN, b"\0\0", "2 do"),
+        # Compact numbers, counts and tagged fields lie too.
+        (COMPACT, b"\xff\xff\xff\xff\xff\xff", "does not end"),
+        (COMPACT, b"\xff\xff\xff\xff\x07", "more than 50000 elements"),
+        (COMPACT, b"\x00", "length of -1"),
+        (COMPACT, b"\x01\x7f", "ends early"),
+        (COMPACT, b"\x01\xff\xff\xff\x03", "more than 50000"),
+        (COMPACT, b"\x01\x01\x00\xff\xff\xff\x03", "bytes follow"),
+        (COMPACT, bytes([TAGGED_MAX + 2]) + b"\x01\x01\x05\x00" * (TAGGED_MAX + 1), f"more than {TAGGED_MAX} places"),
+    ],
+)
+def test_what_does_not_is_refused_with_the_reason(plan: Plan, data: bytes, reason: str) -> None:
+    """Counts and lengths that lie, ends that come early, null where none belongs, numbers without an end."""
+    with pytest.raises(DecodeError, match=reason):
+        check_shape(plan, memoryview(data), 0)
+
+
+def test_the_walk_ends_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each of as many elements as are allowed is read once; one more is refused before any is looked at."""
+    data = memoryview(struct.pack(">ih2si", 1, 2, b"ab", ELEMENTS_MAX) + struct.pack(">hi", 0, 0) * ELEMENTS_MAX)
+    read_size, positions = request_validation._Walk._size, []
+
+    def counting(walk, step, position):
+        positions.append(position)
+        return read_size(walk, step, position)
+
+    monkeypatch.setattr(request_validation._Walk, "_size", counting)
+    check_shape(PLAN, data, 0)
+    assert ELEMENTS_MAX <= len(positions) == len(set(positions))
+    positions.clear()
+    with pytest.raises(DecodeError, match="ask for fewer"):
+        check_shape(PLAN, memoryview(body(ELEMENTS_MAX + 1)), 0)
+    assert len(positions) < 10
+
+
+def test_neighbouring_numbers_are_joined() -> None:
+    """So that a structure of numbers is one step."""
+    assert joined([2, 4, STRING, 1, 8]) == (6, STRING, 9)

@@ -1,0 +1,107 @@
+"""The rules for MQTT brokers, as a function and as Mosquitto's file; the brokers themselves are asked elsewhere."""
+
+from __future__ import annotations
+
+import pytest
+
+from edgewater.errors import SettingsError
+from edgewater_server.mqtt_broker.acl import Access, Action, granted, rules
+from edgewater_server.mqtt_broker.denied_publishes import NAMES_MAX, Refusals
+from edgewater_server.mqtt_broker.service import run
+from edgewater_server.mqtt_broker.settings import MqttSettings
+
+
+@pytest.mark.parametrize(
+    ("name", "action", "topic", "refused"),
+    [
+        ("boiler", "publish to", "edgewater/batch/7/boiler", False),
+        ("boiler", "publish to", "edgewater/batch/7/pump", True),
+        ("boiler", "publish to", "edgewater/ack/boiler", True),
+        ("boiler", "publish to", "tele/boiler", True),
+        ("boiler", "read", "edgewater/ack/boiler", False),
+        ("boiler", "read", "edgewater/ack/pump", True),
+        ("boiler", "read", "edgewater/batch/7/boiler", True),
+        ("boiler", "subscribe to", "edgewater/ack/boiler", False),
+        ("boiler", "subscribe to", "edgewater/ack/pump", True),
+        ("boiler", "subscribe to", "edgewater/batch/#", True),
+        ("boiler", "subscribe to", "$share/g/edgewater/ack/pump", True),
+        ("boiler", "subscribe to", "$SYS/#", True),
+        ("boiler", "subscribe to", "#", False),
+        ("bridge", "publish to", "edgewater/ack/boiler", True),
+        ("service:bridge", "publish to", "edgewater/ack/boiler", False),
+        ("service:bridge", "publish to", "edgewater/batch/7/boiler", True),
+        ("service:bridge", "publish to", "edgewater/batch/7/service:bridge", True),
+        ("service:bridge", "read", "edgewater/hello/7/boiler", False),
+        ("service:mapping", "read", "tele/lamp/STATE", False),
+        ("service:mapping", "read", "edgewater/batch/7/boiler", True),
+        ("service:mapping", "publish to", "tele/lamp/STATE", True),
+        ("service:worker", "read", "edgewater/batch/7/boiler", True),
+        ("", "publish to", "tele/lamp/STATE", False),
+        ("", "read", "edgewater/ack/boiler", True),
+        ("+", "publish to", "edgewater/batch/7/+", True),
+    ],
+)
+def test_who_may_do_what(name: str, action: Action, topic: str, refused: bool) -> None:
+    """A device is called `bridge`, and a mapping subscribes to everything: neither gets more than its own."""
+    assert Access(rules(mapped=["tele/#", "#"])).refuses(name, action, topic) is refused
+
+
+def test_further_rules() -> None:
+    """For one name or for every device; a refusing rule wins."""
+    access = Access(rules(grants=granted("%u read plant/%u/#; lamp write home/#;lamp deny home/secret;")))
+    assert not access.refuses("boiler", "read", "plant/boiler/set")
+    assert access.refuses("boiler", "read", "plant/pump/set")
+    assert not access.refuses("lamp", "publish to", "home/x")
+    assert access.refuses("lamp", "publish to", "home/secret")
+    assert "user lamp\ntopic write home/#\ntopic deny home/secret\n" in access.text()
+    assert "pattern read plant/%u/#\n" in access.text()
+
+
+@pytest.mark.parametrize(
+    "wrong", ["lamp home/#", "lamp own home/#", "lamp read home/#/x", "lamp read a+", "%u read %c/x"]
+)
+def test_a_rule_that_is_none_is_shown(wrong: str) -> None:
+    """With what to write; Mosquitto would end at such a line."""
+    with pytest.raises(SettingsError, match="write NAME read"):
+        granted(f"x read y; {wrong}")
+
+
+def test_long_topics_are_decided_and_not_remembered() -> None:
+    """Otherwise a device could fill the broker's memory with topics that it may not have."""
+    access = Access(rules())
+    for number in range(10):
+        assert access.refuses("boiler", "publish to", f"edgewater/batch/{number}" + "x" * 60_000)
+        assert not access.refuses("boiler", "publish to", f"edgewater/batch/{'x' * 300}{number}/boiler")
+    assert access._remembered.cache_info().currsize == 0
+
+
+def test_refusals_are_bounded_and_told_now_and_then() -> None:
+    """One alarm a minute for a name, ten at once over all; of names the last NAMES_MAX are shown."""
+    refusals = Refusals()
+    for second in range(130):
+        refusals.add("boiler", "publish to", "edgewater/batch/7/pump", now_s=second, time_s=1000 + second)
+    fields = refusals.fields()
+    assert (fields["refused"], fields["alarm_count"]) == (130, 3)
+    assert fields["refused_names"] == [
+        {"name": "boiler", "count": 130, "last": "publish to edgewater/batch/7/pump", "at": 1129}
+    ]
+    for number in range(1000):
+        refusals.add(f"thief-{number}", "read", "x" * 10_000, now_s=200.0, time_s=2000.0)
+    fields = refusals.fields()
+    assert (len(fields["refused_names"]), fields["alarm_count"]) == (NAMES_MAX, 13)
+    assert len(str(fields)) < 20_000
+
+
+@pytest.mark.parametrize(
+    ("settings", "words"),
+    [
+        (MqttSettings(host="0.0.0.0"), r"does not listen on 0\.0\.0\.0; add --identity DIR"),
+        (MqttSettings(host="192.0.2.7", port=0), r"plain text .* 192\.0\.2\.7"),
+        (MqttSettings(local_port=1884), "belong to a broker with identity"),
+        (MqttSettings(host="0.0.0.0", identity="nowhere"), r"nowhere/authorities\.pem"),
+    ],
+)
+def test_the_embedded_broker_speaks_plain_text_with_this_machine_only(settings: MqttSettings, words: str) -> None:
+    """Any other address without certificates ends it at once, with what to add."""
+    with pytest.raises(SettingsError, match=words):
+        run(None, settings)

@@ -1,0 +1,141 @@
+"""The embedded broker in this process, for what takes a minute or much memory outside: half packets and long topics."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import struct
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import psutil
+import pytest
+
+from edgewater_server.ca.sensor_passwords import add_sensor
+from edgewater_server.mqtt_broker import connection as mqtt_connection
+from edgewater_server.mqtt_broker.acl import Access
+from edgewater_server.mqtt_broker.broker import EmbeddedBroker
+from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.mqtt_broker.tls_listener import IdentityPort
+from tests.kit.certificates import Authority
+from tests.kit.ports import free_port
+from tests.kit.wait import DEADLINE_S
+
+
+def _text(text: str) -> bytes:
+    return struct.pack("!H", len(text)) + text.encode()
+
+
+def _packet(first: int, body: bytes) -> bytes:
+    length, left = bytearray(), len(body)
+    while not length or left:
+        left, byte = left >> 7, left & 0x7F
+        length.append(byte | (0x80 if left else 0))
+    return bytes([first]) + length + body
+
+
+CONNECT = _packet(0x10, _text("MQTT") + b"\x04\x02\x00\x00" + _text("c"))
+"""Without keep-alive."""
+
+
+@contextlib.asynccontextmanager
+async def _broker(**settings: int) -> AsyncIterator[tuple[EmbeddedBroker, asyncio.StreamReader, asyncio.StreamWriter]]:
+    """A broker and one client that is connected."""
+    broker = EmbeddedBroker(MqttSettings(port=0, **settings), Access(()))  # type: ignore[arg-type]
+    await broker.start()
+    reader, writer = await asyncio.open_connection("127.0.0.1", broker.port)
+    try:
+        writer.write(CONNECT)
+        assert await reader.readexactly(4) == b"\x20\x02\x00\x00"
+        yield broker, reader, writer
+    finally:
+        writer.close()
+        await broker.shutdown()
+
+
+@pytest.mark.slow
+def test_a_client_that_stops_within_a_packet_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It says how long its packet is and sends no more of it; with no keep-alive it would stay for ever."""
+    monkeypatch.setattr(mqtt_connection, "_PACKET_TIMEOUT_S", 0.3)
+
+    async def story() -> None:
+        async with _broker() as (broker, reader, writer):
+            writer.write(b"\x30\xff\xff\x0f" + _text("t"))
+            assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
+            assert broker.counters()["connections"] <= 1
+
+    asyncio.run(story())
+
+
+def test_the_broker_sends_small_packets_without_delay() -> None:
+    """With Nagle's algorithm, a lone QoS 1 message waits 44 ms for a delayed acknowledgement."""
+
+    async def story() -> None:
+        async with _broker() as (_, _, writer):
+            client_address = writer.get_extra_info("sockname")
+            (accepted,) = [each for each in psutil.Process().net_connections("tcp") if each.raddr == client_address]
+            with socket.fromfd(accepted.fd, socket.AF_INET, socket.SOCK_STREAM) as connection:
+                assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+    asyncio.run(story())
+
+
+def test_long_topics_take_no_more_memory_than_long_payloads() -> None:
+    """Names of topics count where messages are retained, and wait; a filter has its bound, and is refused beyond it."""
+
+    async def story() -> None:
+        async with _broker(retained_bytes_max=300_000) as (broker, reader, writer):
+            for number in range(10):
+                writer.write(_packet(0x33, _text(f"{number}" + "x" * 60_000) + struct.pack("!H", 1 + number) + b"1"))
+                assert (await reader.readexactly(4))[:2] == b"\x40\x02"
+            assert len(broker._retained_messages) == 4
+            assert broker._cache._found == {}
+            writer.write(_packet(0x33, _text("0" + "x" * 60_000) + struct.pack("!H", 20)))
+            await reader.readexactly(4)
+            assert (len(broker._retained_messages), broker._retained_bytes < 190_000) == (3, True)
+            writer.write(_packet(0x82, b"\x00\x01" + _text("y" * 2000) + b"\x01"))
+            assert await reader.readexactly(5) == b"\x90\x03\x00\x01\x80"
+
+    asyncio.run(story())
+
+
+def test_certificates_that_did_not_change_change_nothing(tmp_path: Path) -> None:
+    """The port that was opened goes on, and nobody has to show a certificate again."""
+    Authority().identity(tmp_path, "service:mqtt", hosts=["127.0.0.1"])
+
+    async def story() -> None:
+        port = IdentityPort(tmp_path, lambda *_: None, lambda *_: None, certified=True)
+        server = await port.open("127.0.0.1", 0)
+        assert await port.follow(server) is server
+        assert port.trust == 0
+        server.close()
+
+    asyncio.run(story())
+
+
+def test_who_does_not_come_in_is_told_why(tmp_path: Path) -> None:
+    """A wrong password and a missing one have answers of their own, which devices show."""
+    Authority().identity(tmp_path, "service:mqtt", hosts=["127.0.0.1"])
+    password = add_sensor(tmp_path / "passwords", "plug")
+    settings = MqttSettings(
+        port=0, identity=str(tmp_path), passwords=str(tmp_path / "passwords"), plain_text_port=free_port()
+    )
+
+    async def answer(login: bytes, flags: int) -> int:
+        reader, writer = await asyncio.open_connection("127.0.0.1", settings.plain_text_port)
+        writer.write(_packet(0x10, _text("MQTT") + bytes([4, flags]) + b"\x00\x00" + _text("c") + login))
+        answer = await asyncio.wait_for(reader.readexactly(4), DEADLINE_S)
+        writer.close()
+        return answer[3]
+
+    async def story() -> list[int]:
+        broker = EmbeddedBroker(settings, Access(()))
+        await broker.start()
+        try:
+            right, wrong = (_text("plug") + _text(word) for word in (password, "guess"))
+            return [await answer(b"", 0x02), await answer(wrong, 0xC2), await answer(right, 0xC2)]
+        finally:
+            await broker.shutdown()
+
+    assert asyncio.run(story()) == [5, 4, 0]

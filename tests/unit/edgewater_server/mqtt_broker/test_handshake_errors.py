@@ -1,0 +1,20 @@
+"""What the broker says of a client that did not come in."""
+
+from __future__ import annotations
+
+import ssl
+
+import pytest
+
+from edgewater_server.mqtt_broker.handshake_errors import reason_of
+
+
+@pytest.mark.parametrize(
+    ("code", "words"),
+    [(9, "not valid yet; our clock says"), (10, "has ended"), (20, "of another authority"), (23, "was revoked")],
+)
+def test_what_is_wrong_with_a_certificate(code: int, words: str) -> None:
+    """By OpenSSL's codes (x509_vfy.h)."""
+    error = ssl.SSLCertVerificationError(1, "certificate verify failed")
+    error.verify_code = code
+    assert words in reason_of(error)

@@ -1,0 +1,37 @@
+"""The broker's process: what it looks at while it serves."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from edgewater.system.status_file import read_status
+from edgewater_server.mqtt_broker import service
+from edgewater_server.mqtt_broker.broker import EmbeddedBroker
+from edgewater_server.mqtt_broker.settings import MqttSettings
+
+
+def test_it_looks_at_certificates_and_passwords_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And says how it is, until it is told to end."""
+    looks: Counter[str] = Counter()
+
+    async def follow_identity(_: EmbeddedBroker) -> None:
+        looks["identity"] += 1
+
+    def follow_passwords(_: EmbeddedBroker) -> None:
+        looks["passwords"] += 1
+        if looks["passwords"] > 3:
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    monkeypatch.setattr(service, "_STATUS_INTERVAL_S", 0.01)
+    monkeypatch.setattr(EmbeddedBroker, "follow_identity", follow_identity)
+    monkeypatch.setattr(EmbeddedBroker, "follow_passwords", follow_passwords)
+    assert service.run(tmp_path, MqttSettings(port=0)) == 0
+    assert looks["identity"] >= 3
+    status = read_status(tmp_path, "mqtt")
+    assert status is not None
+    assert status["port"] > 0

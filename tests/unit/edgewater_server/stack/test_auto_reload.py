@@ -1,0 +1,332 @@
+"""Files that are saved while `edgewater up` runs: services only ever read a version that loads."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import sys
+import traceback
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from edge_agent.functions.http_ports import may_have_app
+from edge_agent.functions.loader import check_syntax, load_file
+from edgewater.errors import SettingsError, StopError
+from edgewater.settings.toml_file import TomlFile
+from edgewater.system import last_good_files
+from edgewater.system.last_good_files import version_of
+from edgewater_server.alarms.config import Rules
+from edgewater_server.gateway.call_rules import read_rules
+from edgewater_server.stack import auto_reload, watched_files
+from edgewater_server.stack.auto_reload import SavedFiles
+from edgewater_server.stack.configuration import Configuration
+from edgewater_server.stack.settings_check import check_file
+from edgewater_server.stack.stack import Stack
+from edgewater_server.stack.supervisor import Service, Supervisor
+from edgewater_server.stack.watched_files import FunctionFile, JobFile, SettingsFile, WatchedFile
+from stream_jobs.jobs.loader import load_job
+from stream_jobs.mappings.config import load_mappings
+from tests.kit.wait import until
+
+FUNCTION = "from edgewater import every\n\n\n@every(1)\ndef measure():\n    return {}\n"
+JOB = (
+    'from edgewater import Job\njob = Job("hot")\n'
+    '@job.step(stream="readings", table="{}")\ndef step(rows):\n    return rows\n'
+)
+ALARM = '[[alarms]]\nname = "{}"\nreading = "temperature"\nabove = 80\nto = []\n'
+MAPPING = '[[mappings]]\nname = "{}"\npreset = "number"\n'
+CALLS = '[[calls]]\nfunction = "{}"\n'
+RECEIVER = '[to.mine]\npython = "saved_receiver.py:store"\n'
+
+
+class FakeSupervisor(Supervisor):
+    """Records restarts instead of running services."""
+
+    def __init__(self, run_dir: Path) -> None:
+        super().__init__(run_dir)
+        self.services = {name: Service(name, []) for name in ("agent", "job", "alarms", "gateway", "mapping")}
+        self.restarted: list[str] = []
+        self.functions: list[dict[str, str]] = []
+        self.runs_well = False
+
+    def restart(self, name: str, *, by_signal: bool = False) -> None:
+        self.restarted.append(name)
+        if not by_signal:
+            self.services[name].failure = ""
+
+    def status(self, name: str) -> dict[str, Any]:
+        return {"functions": self.functions if name == "agent" else []}
+
+    def has_run_well(self, name: str) -> bool:
+        return self.runs_well and not self.services[name].failure
+
+
+class World:
+    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.folder = folder
+        self.monkeypatch = monkeypatch
+        self.lines: list[str] = []
+        self.supervisor = FakeSupervisor(folder / "run")
+        self.files = SavedFiles(self.supervisor, self.lines.append)
+
+    def watch(self, name: str, text: str, service: str = "", *, checked: bool = False) -> Path:
+        """Write and watch a file. Unless it is `checked` by the real, slow check, every version passes."""
+        path = self.folder / name
+        path.write_text(text)
+        file: WatchedFile = SettingsFile(path, self.supervisor)
+        if service:
+            file = (FunctionFile if service == "agent" else JobFile)(path, self.supervisor, [service])
+        if not checked:
+            self.monkeypatch.setattr(file, "check_command", lambda: ["true"])
+        self.files.watch(file)
+        return path
+
+    def wait(self, words: str) -> None:
+        until(lambda: (self.files.look(), any(words in line for line in self.lines))[1], what=words)
+        self.lines.clear()
+
+    def become(self, service: str) -> None:
+        """Read files as that service does from now on."""
+        self.monkeypatch.setenv(last_good_files.VARIABLE, str(self.supervisor.copies_dir / service))
+
+    def measure(self, path: Path) -> object:
+        self.become("agent")
+        check_syntax(path)
+        return load_file(path.resolve()).functions["measure"].call()
+
+    def table(self, path: Path) -> str:
+        self.become("job")
+        return next(iter(load_job(path).steps[0].tables))
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
+    for name in ("LOOK_S", "RETRY_S", "RAN_WELL_S"):
+        monkeypatch.setattr(auto_reload, name, 0.0)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    world = World(tmp_path, monkeypatch)
+    yield world
+    world.files.close()
+    for name in [name for name in sys.modules if name.startswith("saved_")]:
+        del sys.modules[name]
+
+
+def test_function_file_that_fails_to_load_is_reported_and_does_not_hold_up_another(world: World) -> None:
+    one = world.watch("saved_one.py", FUNCTION.format(1), "agent", checked=True)
+    other = world.watch("saved_other.py", FUNCTION.format(1), "agent", checked=True)
+    one.write_text("x = 1 / 0\n")
+    world.wait("saved_one.py:1: ZeroDivisionError: division by zero; the version before goes on")
+    assert world.supervisor.restarted == []
+    other.write_text(FUNCTION.format(2))
+    world.wait("saved_other.py was saved, and is loaded again")
+    assert world.supervisor.restarted == ["agent"]
+    assert (world.measure(one), world.measure(other)) == (1, 2)
+    assert world.files.warnings[str(one)].startswith(f"{one} cannot be loaded")
+
+
+def test_deleted_files_are_still_loaded_and_restoring_one_restarts_nothing(world: World) -> None:
+    function = world.watch("saved_one.py", FUNCTION.format(1) + "app = None\n", "agent")
+    job = world.watch("saved_job.py", JOB.format("first"), "job")
+    settings = world.watch("plant.toml", ALARM.format("hot") + MAPPING.format("house"))
+    for path in (function, job, settings):
+        path.unlink()
+        world.wait(f"{path} does not exist; the version before goes on")
+    assert world.measure(function) == 1
+    assert may_have_app(str(function))
+    assert world.table(job) == "first"
+    assert [*Rules(settings).alarms] == ["hot"]
+    assert [mapping.name for mapping in load_mappings(settings)] == ["house"]
+    job.write_text(JOB.format("first"))
+    world.wait("saved_job.py was saved, and is again as it runs")
+    assert world.supervisor.restarted == []
+    assert len(world.files.warnings) == 2
+
+
+def test_last_good_version_keeps_the_users_path_neighbours_and_traceback(world: World) -> None:
+    (world.folder / "saved_neighbour.py").write_text("NAME = 'next door'\n")
+    source = FUNCTION.format("__file__, NAME") + "from saved_neighbour import NAME\ndef fail(): raise KeyError(7)\n"
+    path = world.watch("saved_one.py", source, "agent")
+    path.write_text("broken(\n" * 20)
+    assert world.measure(path) == (str(path), "next door")
+    with pytest.raises(KeyError) as raised:
+        sys.modules["saved_one"].fail()
+    frame = traceback.extract_tb(raised.tb)[-1]
+    assert (frame.filename, frame.lineno, frame.line) == (str(path), 8, "def fail(): raise KeyError(7)")
+
+
+@pytest.mark.long
+def test_link_that_is_pointed_elsewhere_counts_as_a_save(world: World) -> None:
+    link = world.folder / "saved_link.py"
+    link.symlink_to("saved_first.py")
+    world.watch(link.name, FUNCTION.format(1), "agent", checked=True)
+    for name, source, words in (("saved_bad.py", "(", "SyntaxError"), ("saved_new.py", FUNCTION.format(2), "again")):
+        assert world.measure(link) == 1
+        (world.folder / name).write_text(source)
+        link.unlink()
+        link.symlink_to(name)
+        world.wait(words)
+    assert world.measure(link) == world.measure(world.folder / "saved_first.py") == 2
+
+
+def test_job_that_passes_its_check_but_keeps_failing_is_rolled_back_to_the_last_that_ran(world: World) -> None:
+    job = world.watch("saved_job.py", JOB.format("first"), "job")
+    job.write_text(JOB.format("second"))
+    world.wait("loaded again")
+    world.supervisor.runs_well = True
+    world.files.look()
+    world.supervisor.runs_well = False
+    job.write_text(JOB.format("third"))
+    world.wait("loaded again")
+    assert world.table(job) == "third"
+    world.supervisor.services["job"].failure = "ended with exit status 1: no such column"
+    world.wait("cannot be loaded: job ended with exit status 1: no such column; the version before goes on")
+    assert world.table(job) == "second"
+    assert world.supervisor.restarted == ["job"] * 3
+
+
+def test_function_that_the_agent_rejects_is_rolled_back_but_not_for_another_files_error(world: World) -> None:
+    path = world.watch("saved_one.py", FUNCTION.format(1), "agent")
+    path.write_text(FUNCTION.format(2))
+    world.wait("loaded again")
+    other = {"name": "/srv/other.py", "last_error": "ImportError"}
+    world.supervisor.functions = [other, {"name": "measure", "version": version_of(path.read_bytes()).hex()}]
+    world.files.look()
+    path.write_text(FUNCTION.format(3))
+    world.wait("loaded again")
+    world.supervisor.functions = [other, {"name": str(path), "last_error": "OSError: port busy"}]
+    world.wait("cannot be loaded: OSError: port busy; the version before goes on")
+    assert world.measure(path) == 2
+
+
+def test_function_moved_between_files_is_loaded_once_the_old_file_gives_it_up(world: World) -> None:
+    old, new = (world.watch(name, FUNCTION.format(1), "agent") for name in ("saved_old.py", "saved_new.py"))
+    new.write_text(FUNCTION.format(2))
+    world.wait("loaded again")
+    world.supervisor.functions = [{"name": "measure", "last_error": "another file has a function measure too"}]
+    world.wait("saved_new.py was saved, and cannot be loaded")
+    old.write_text(FUNCTION.format(3))
+    world.supervisor.functions = [{"name": "rest", "version": version_of(old.read_bytes()).hex()}]
+    world.wait("saved_new.py was saved, and is loaded again")
+    assert world.measure(new) == 2
+
+
+def test_save_on_a_full_disk_keeps_the_last_good_version_and_is_loaded_later(world: World) -> None:
+    path = world.watch("saved_one.py", FUNCTION.format(1), "agent")
+
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    with pytest.MonkeyPatch.context() as full:
+        full.setattr(watched_files, "write_copies", fail)
+        path.write_text(FUNCTION.format(2))
+        world.wait("No space left on device")
+        assert world.measure(path) == 1
+    world.wait("loaded again")
+    assert (world.measure(path), world.files.warnings) == (2, {})
+
+
+def test_saved_settings_reload_rules_and_name_what_needs_a_restart(world: World) -> None:
+    first = ALARM.format("hot") + CALLS.format("a") + MAPPING.format("house")
+    path = world.watch("plant.toml", first)
+    changed = ALARM.format("hotter") + CALLS.format("b") + MAPPING.format("barn")
+    path.write_text(changed + '[bridge]\nmqtt = "mqtt://me:sesame@127.0.0.1"\n')
+    advice = "restart `edgewater up` to apply the changes to [bridge] mqtt, [[mappings]]"
+    world.wait(f"{path} was saved; {advice}")
+    assert world.files.warnings == {str(path): f"{path} was changed: {advice}"}
+    world.become("alarms")
+    assert [*Rules(path).alarms] == ["hotter"]
+    world.become("gateway")
+    assert read_rules(path)[0].function == ("b",)
+    world.become("mapping")
+    assert TomlFile.read(path).text == first
+    path.write_text(f"# only a comment is new\n{first}")
+    world.wait("loaded again")
+    assert world.files.warnings == {}
+
+
+@pytest.mark.parametrize(
+    ("before", "after"), [("", ALARM.format("hot")), (ALARM.format("hot"), "")], ids=["add", "drop"]
+)
+def test_first_and_last_alarm_need_a_restart(world: World, before: str, after: str) -> None:
+    if not before:
+        del world.supervisor.services["alarms"]
+    path = world.watch("plant.toml", before)
+    path.write_text(after)
+    world.wait("restart `edgewater up` to apply the changes to [[alarms]]")
+    world.become("alarms")
+    assert TomlFile.read(path).text == before
+
+
+def test_failing_gateway_does_not_roll_back_settings_saved_later(world: World) -> None:
+    path = world.watch("plant.toml", ALARM.format("hot"))
+    world.supervisor.services["gateway"].failure = "ended with exit status 1: the port is in use"
+    path.write_text(ALARM.format("hotter"))
+    world.wait("loaded again")
+    world.files.look()
+    assert world.lines == []
+
+
+@pytest.mark.long
+def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World) -> None:
+    receiver = world.folder / "saved_receiver.py"
+    receiver.write_text("def store(rows): return 1\n")
+    path = world.watch("plant.toml", ALARM.format("hot") + RECEIVER, checked=True)
+    receiver.write_text("def store(\n")
+    world.wait("saved_receiver.py:1: SyntaxError")
+    path.write_text("[[alarms\n")
+    world.wait("plant.toml:1: this is not TOML")
+    world.become("alarms")
+    assert Rules(path).functions["mine"]([]) == 1
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("[worker]\ncommit_intervall_s = 1\n", "did you mean commit_interval_s"),
+        ("[worker]\njob = 'hot.py'\n", "runs the default job"),
+        ("[gateway]\ncalls_max = 0\n", "least allowed"),
+        ("[bridge]\nmqtt = 'house'\n", "is not mqtt://"),
+        ("[[calls]]\nsafe = true\n", "which function"),
+        ("[[mappings]]\nname = 'a'\npreset = 'numbr'\n", "numbr"),
+        ("[[alarms]]\nname = 'a'\n", "one condition"),
+    ],
+)
+def test_settings_check_finds_an_error_in_any_table(tmp_path: Path, text: str, words: str) -> None:
+    (tmp_path / "plant.toml").write_text(text)
+    with pytest.raises(SettingsError, match=words):
+        check_file(tmp_path / "plant.toml")
+
+
+def test_copies_are_private_and_last_for_one_run_only(tmp_path: Path) -> None:
+    settings = tmp_path / "plant.toml"
+    settings.write_text("")
+    stack = Stack(tmp_path)
+    copies = stack.supervisor.copies_dir
+    watched_files.write_copies(copies / "alarms", {settings: b"left by a killed run"})
+    with stack:
+        assert not copies.exists()
+        SavedFiles(stack.supervisor, print).watch(SettingsFile(settings, stack.supervisor))
+        with pytest.raises(StopError, match="in use"), Stack(tmp_path):
+            pass
+        assert [stat.S_IMODE(path.stat().st_mode) for path in (copies, *copies.iterdir())] == [0o700, 0o600]
+    assert not copies.exists()
+
+
+def test_settings_file_that_up_was_not_given_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    data = Path("data")
+    assert Configuration().unused_files(data) == []
+    data.mkdir()
+    for name in ("edgewater.toml", "other.toml"):
+        Path(name).touch()
+    warning = "edgewater.toml is not used; to apply it, start `edgewater up` with --config edgewater.toml"
+    assert Configuration().unused_files(data) == Configuration().unused_files(tmp_path) == [warning]
+    assert Configuration(Path("other.toml")).unused_files(data) == [warning]
+    (data / "edgewater.toml").touch()
+    assert [line.split()[0] for line in Configuration(tmp_path / "edgewater.toml").unused_files(data)] == [
+        "data/edgewater.toml"
+    ]

@@ -1,0 +1,74 @@
+"""`edgewater up` gives its services the passwords that they need, but never in a command line."""
+
+from __future__ import annotations
+
+import io
+import os
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import StopError
+from edgewater.settings.loading import load
+from edgewater.settings.sections import declaration
+from edgewater_server.stack.supervisor import Service
+from edgewater_server.stack.up import Up, UpOptions
+
+URL = "mqtt://plant:Sesame4711@127.0.0.1:2"
+OTHER_SERVICES = """
+[[mappings]]
+name = "house"
+preset = "number"
+
+[[alarms]]
+name = "hot"
+reading = "temperature"
+above = 80
+to = []
+"""
+
+
+def services_of_up(folder: Path, settings: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, Service]:
+    """Return the services that `up` would start with these settings, without starting any."""
+    (folder / "plant.toml").write_text(f"{OTHER_SERVICES}\n{settings}")
+    (folder / "boiler.py").write_text("from edgewater import every\nevery(1)\n")
+    (folder / "means.sql").write_text("SELECT 1")
+    files = (folder / "boiler.py", folder / "means.sql")
+    options = UpOptions(directory=folder, files=files, config=folder / "plant.toml", mqtt_port=0, http_port=0)
+    up = Up(options, io.StringIO())
+    supervisor = up._stack.supervisor
+    monkeypatch.setattr(supervisor, "_spawn", lambda _service: None)
+    monkeypatch.setattr(supervisor, "wait_ready", lambda *_: {"host": "127.0.0.1", "port": 1})
+    monkeypatch.setattr(supervisor, "status", lambda _name: {"functions": [{"version": "00"}]})
+    with up._stack:
+        up._start()
+    return supervisor.services
+
+
+@pytest.mark.parametrize(
+    ("section", "name"),
+    [("bridge", "mqtt"), ("bridge", "mqtt_url"), ("gateway", "mqtt"), ("mapping", "mqtt"), ("agent", "mqtt_urls")],
+)
+@pytest.mark.parametrize("source", ["file", "environment"])
+def test_a_broker_password_reaches_its_service_and_no_command_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, section: str, name: str, source: str
+) -> None:
+    if source == "environment":
+        monkeypatch.setenv(f"EDGEWATER_{section}__{name}".upper(), URL)
+    services = services_of_up(tmp_path, f'[{section}]\n{name} = "{URL}"\n' if source == "file" else "", monkeypatch)
+
+    assert [service.name for service in services.values() if "Sesame" in " ".join(service.command)] == []
+    for user in ("bridge", "gateway") if section == "bridge" else (section,):
+        service = next(service for service in services.values() if service.name.startswith(user))
+        environment = {**os.environ, **service.environment}
+        settings = load(declaration(user), user, file=tmp_path / "plant.toml", environment=environment)
+        assert "--mqtt" not in service.command
+        assert settings.mqtt == (f"mqtt://127.0.0.1:1,{URL}" if section == "bridge" else URL)
+
+
+def test_a_lake_address_with_keys_is_rejected_before_any_service_gets_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(StopError, match="AWS_ACCESS_KEY_ID") as raised:
+        services_of_up(tmp_path, '[worker]\nlake = "s3://me:Sesame4711@bucket/lake"\n', monkeypatch)
+    assert "Sesame" not in str(raised.value)

@@ -1,0 +1,40 @@
+"""What `edgewater up` says once everything runs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from edgewater_server.stack.configuration import Configuration
+from edgewater_server.stack.stack import Addresses
+from edgewater_server.stack.startup_banner import greeting
+
+HERE = Addresses("mqtt://127.0.0.1:1884", 1884, "127.0.0.1:9092", "data/lake")
+PLAIN = {
+    "seconds": 1.25, "mqtt_host": "127.0.0.1", "http_urls": [], "with_agent": True, "taken": {}, "join": "",
+    "console": "",
+}  # fmt: skip
+
+
+def _said(**others: object) -> set[str]:
+    text = greeting(Path("my data"), HERE, Configuration(), **{**PLAIN, **others})  # type: ignore[arg-type]
+    return {" ".join(line.split()) for line in text.splitlines()}
+
+
+@pytest.mark.parametrize(
+    ("others", "line"),
+    [
+        ({"join": "edgewater agent join host:1#x"}, "join edgewater agent join host:1#x"),
+        ({"console": "console http://127.0.0.1:8000"}, "console http://127.0.0.1:8000"),
+        ({"http_urls": ["http://127.0.0.1:8080/a"]}, "HTTP http://127.0.0.1:8080/a"),
+        ({"with_agent": False}, "send edgewater agent run --device NAME --mqtt mqtt://127.0.0.1:1884"),
+        ({"taken": {"mqtt": "1883 is taken"}}, "MQTT mqtt://127.0.0.1:1884 (1883 is taken)"),
+        ({"mqtt_host": "192.0.2.1"}, "MQTT mqtt://127.0.0.1:1884 (other machines: mqtts://192.0.2.1:1884)"),
+    ],
+)
+def test_each_part_has_its_line(others: dict[str, object], line: str) -> None:
+    """Where there is such a part, and only there."""
+    assert "status edgewater status --dir 'my data'" in _said()
+    assert line not in _said()
+    assert line in _said(**others)

@@ -1,0 +1,215 @@
+"""The supervisor with children of a line each: readiness, restarts, what ends it, the order of the end."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import StopError
+from edgewater.system.backoff import Backoff
+from edgewater.system.status_file import StatusFile
+from edgewater_server.stack import supervisor as supervisor_module
+from edgewater_server.stack.supervisor import RAPID_ENDS_MAX, Service, Supervisor
+from edgewater_server.status.reader import look
+from edgewater_server.status.report import observe
+from tests.kit.wait import DEADLINE_S, until
+
+_READY = (
+    "import sys, time; from edgewater.system.status_file import StatusFile; print('hello', flush=True); "
+    "{first}; StatusFile({run!r}, {name!r}).write(state='running'); {then}"
+)
+_STAY = "time.sleep(3600)"
+
+
+class World:
+    """A supervisor, and what it told."""
+
+    def __init__(self, directory: Path) -> None:
+        self.told: list[str] = []
+        self.run_dir = directory / "run"
+        self.supervisor = Supervisor(self.run_dir, self.told.append)
+
+    def service(self, name: str, then: str = _STAY, first: str = "pass", **fields: object) -> Service:
+        """A program that does `first`, is ready, and does `then`."""
+        code = _READY.format(run=str(self.run_dir), name=name, then=then, first=first)
+        return Service(name, [sys.executable, "-c", code], **fields)  # type: ignore[arg-type]
+
+    def check_until(self, words: str) -> None:
+        until(lambda: (self.supervisor.check(), any(words in text for text in self.told))[1], what=words)
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
+    """Back-off is short; every child is ended."""
+    monkeypatch.setattr(supervisor_module, "_BACKOFF", Backoff(0.01, 0.02))
+    found = World(tmp_path)
+    with found.supervisor:
+        yield found
+
+
+def test_a_killed_child_is_started_again_and_both_are_told(world: World) -> None:
+    """How it ended, and that its next process is ready."""
+    world.supervisor.start(world.service("part"))
+    first = world.supervisor.wait_ready("part", DEADLINE_S)["pid"]
+    os.kill(first, signal.SIGKILL)
+    world.check_until("part runs again")
+    assert world.told[0].startswith("part was ended by SIGKILL; starting again in")
+    assert "start 2" in world.told[1]
+    assert world.supervisor.wait_ready("part", DEADLINE_S)["pid"] != first
+    assert world.supervisor.services["part"].restarts == 1
+
+
+def test_what_takes_longer_than_a_moment_is_told(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With what the part itself waits for, where it says so."""
+    monkeypatch.setattr(supervisor_module, "MOMENT_S", 0.2)
+    # Each is ready once the wait has been reported.
+    world.supervisor.start(world.service("slow"))
+    world.supervisor.wait_ready("slow", DEADLINE_S, lambda _status: world.told)
+    assert world.told == ["waiting for slow to be ready"]
+    (world.run_dir / "slow.json").write_text(
+        json.dumps({"pid": world.supervisor.services["slow"].process.pid, "waiting_for": "the lake"})  # type: ignore[union-attr]
+    )
+    world.supervisor.wait_ready("slow", DEADLINE_S, lambda _status: len(world.told) > 1)
+    assert world.told[-1] == "waiting for slow, which waits for the lake"
+    with pytest.raises(StopError, match="slow was not ready"):
+        world.supervisor.wait_ready("slow", 0.1, lambda _status: False)
+
+
+def test_one_that_is_a_persons_is_tried_once_and_its_own_words_are_shown(world: World) -> None:
+    """Only what this very process wrote, not what is in its log from before."""
+    world.supervisor.log_path("job").write_text("an old line\n")
+    world.supervisor.start(
+        Service("job", [sys.executable, "-c", "import sys; sys.exit('job.py:7: no')"], first_tries=1)
+    )
+    with pytest.raises(StopError, match=r"job ended with exit status 1; its log, .*job\.log, ends:\njob\.py:7: no$"):
+        world.supervisor.wait_ready("job", DEADLINE_S)
+
+
+def test_the_message_of_a_command_is_the_reason(world: World) -> None:
+    """What it said to a person last, without the rest of its log."""
+    code = "import sys; print('INFO begins', file=sys.stderr); sys.exit('edgewater: job.py:7: fix the file')"
+    world.supervisor.start(Service("job", [sys.executable, "-c", code], first_tries=1))
+    with pytest.raises(StopError, match=r"^job ended with exit status 1: job\.py:7: fix the file$"):
+        world.supervisor.wait_ready("job", DEADLINE_S)
+
+
+def test_a_command_line_that_is_not_understood_is_not_tried_again(world: World) -> None:
+    """Exit status 2."""
+    world.supervisor.start(Service("part", [sys.executable, "-c", "import sys; sys.exit(2)"]))
+    with pytest.raises(StopError, match="exit status 2"):
+        world.supervisor.wait_ready("part", DEADLINE_S)
+    assert world.told == []
+
+
+@pytest.mark.slow
+def test_one_that_is_ready_and_dies_over_and_over_ends_it(world: World) -> None:
+    """Being ready for a moment does not make it well."""
+    world.supervisor.start(world.service("part", "sys.exit(3)"))
+    with pytest.raises(StopError, match=f"exit status 3 {RAPID_ENDS_MAX} times in a row"):
+        until(lambda: world.supervisor.check() and False, what="the end of it")
+    assert "hello" in world.supervisor.tail("part")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("when", ["first", "then"], ids=["before it is ready", "after it is ready"])
+def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it_recovers(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, when: str
+) -> None:
+    monkeypatch.setattr(supervisor_module, "_SLOW_BACKOFF", Backoff(0.01, 0.02))
+    monkeypatch.setattr(supervisor_module, "RAPID_ENDS_MAX", 3)
+    monkeypatch.setattr(supervisor_module, "RAN_WELL_S", float("inf"))
+    fixed = tmp_path / "fixed"
+    fail = f"import os; os.path.exists({str(fixed)!r}) or sys.exit('edgewater: mqtt://me:sesame@hub refuses')"
+    code = {"first": fail} if when == "first" else {"then": f"{fail}; {_STAY}"}
+    service = world.supervisor.start(world.service("extra", **code, needed=False, first_tries=1))
+
+    def problems() -> list[str]:
+        entry = {"name": "extra", "pid": 0, "failure": service.failure}
+        StatusFile(world.run_dir, "up").write(state="running", services=[entry])
+        return list(observe(look(tmp_path, dict), None)["problems"])
+
+    until(lambda: (world.supervisor.check(), service.restarts > 3)[1], what="more retries than a needed one gets")
+    reason = "it ended with exit status 1: mqtt://***@hub refuses"
+    assert problems() == [f"extra keeps failing and is being retried: {reason}"]
+    assert len([line for line in world.told if f"extra keeps failing: {reason}" in line]) == 1
+
+    fixed.touch()
+    restarts = service.restarts
+    until(lambda: (world.supervisor.check(), service.restarts > restarts or world.supervisor.status("extra"))[1])
+    monkeypatch.setattr(supervisor_module, "RAN_WELL_S", 0.0)
+    until(lambda: (world.supervisor.check(), not service.failure)[1], what="the recovery")
+    assert "extra runs again" in world.told[-1]
+    assert problems() == []
+
+
+def test_an_optional_service_that_cannot_be_spawned_is_retried(world: World) -> None:
+    service = world.supervisor.start(Service("extra", ["false"], needed=False))
+    service.command = [str(world.run_dir / "missing")]
+    world.check_until("extra keeps failing: it could not be started")
+    assert service.restart
+
+
+def test_groups_are_ended_together_in_the_reverse_order(world: World, tmp_path: Path) -> None:
+    """Two that need a second each, of one group, need little more than one second."""
+    ends = tmp_path / "ends"
+    first = (
+        "import signal; signal.signal(signal.SIGTERM, lambda *_: sys.exit("
+        f"open({str(ends)!r}, 'a').write({{name!r}}) and 0))"
+    )
+    for name, group in (("a", ""), ("b", "pair"), ("c", "pair")):
+        world.supervisor.start(world.service(name, first=first.format(name=name), group=group))
+    for name in "abc":
+        world.supervisor.wait_ready(name, DEADLINE_S)
+    world.supervisor.end_all()
+    assert ends.read_text() in ("bca", "cba")
+    assert all(service.process is None for service in world.supervisor.services.values())
+
+
+def test_a_second_interrupt_kills_what_is_left(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While one that does not end is waited for."""
+    world.supervisor.start(world.service("deaf", first="import signal; signal.signal(15, signal.SIG_IGN)"))
+    pid = world.supervisor.wait_ready("deaf", DEADLINE_S)["pid"]
+    process = world.supervisor.services["deaf"].process
+    assert process is not None
+    wait = process.wait
+
+    def interrupted(timeout: float | None = None) -> int:
+        monkeypatch.setattr(process, "wait", wait)
+        raise KeyboardInterrupt
+
+    def ignored() -> int:
+        line = next(x for x in Path(f"/proc/{pid}/status").read_text().splitlines() if x.startswith("SigIgn"))
+        return int(line.split()[1], 16) & 1 << (signal.SIGTERM - 1)
+
+    # The child must ignore the signal before it comes.
+    until(ignored, what="the child to be deaf")
+    monkeypatch.setattr(process, "wait", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        world.supervisor.end_all()
+    assert process.returncode == -signal.SIGKILL
+
+
+def test_a_long_log_is_put_aside_and_its_writer_goes_on(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One older file is kept."""
+    monkeypatch.setattr(supervisor_module, "LOG_BYTES_MAX", 100)
+    world.supervisor.start(world.service("part", "[print('x' * 99, flush=True) for _ in range(2)]; " + _STAY))
+    world.supervisor.wait_ready("part", DEADLINE_S)
+    path = world.supervisor.log_path("part")
+    until(lambda: path.stat().st_size > 200, what="the log")
+    world.supervisor._logs_at_s = 0.0
+    world.supervisor.check()
+    assert path.stat().st_size == 0
+    assert path.with_suffix(".log.old").stat().st_size > 200
+
+
+def test_a_directory_that_cannot_be_made_is_a_clear_error(tmp_path: Path) -> None:
+    """Under a file, for instance."""
+    (tmp_path / "file").write_text("")
+    with pytest.raises(StopError, match="cannot make the directory"):
+        Supervisor(tmp_path / "file" / "run")

@@ -1,0 +1,317 @@
+"""`edgewater up` before anything starts: its options, names, what the agent's status says of loading, alarms."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import io
+import os
+import re
+import sqlite3
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from edgewater.errors import RejectError, SettingsError, StopError
+from edgewater.system.listen_addresses import client_host
+from edgewater.system.status_file import StatusFile, read_status
+from edgewater_server.ca.database import DATABASE
+from edgewater_server.cli.up import add_up_command
+from edgewater_server.stack.remote_devices import Door
+from edgewater_server.stack.stack import Addresses, Configuration, Stack, is_loopback
+from edgewater_server.stack.supervisor import Service
+from edgewater_server.stack.up import Up, UpOptions, loading_failure, worker_names
+from edgewater_server.status.service_alerts import Alarm, AlarmWatch, alarms_of
+
+
+def _parsed(*words: str) -> argparse.Namespace:
+    parser = argparse.ArgumentParser()
+    add_up_command(parser)
+    return parser.parse_args(words)
+
+
+def test_files_may_be_given_together_or_one_by_one() -> None:
+    """Several values, and the option again."""
+    found = _parsed("--functions", "a.py", "b.py", "--jobs", "j.py", "--functions", "c.py")
+    assert found.functions == [Path("a.py"), Path("b.py"), Path("c.py")]
+    assert found.jobs == [Path("j.py")]
+    assert found.dir == Path("edgewater-data")
+
+
+@pytest.mark.parametrize("port", ["-1", "65536", "x", "", "1.5", "٣"])
+def test_a_port_is_a_number_in_range(port: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """The message says which are."""
+    with pytest.raises(SystemExit):
+        _parsed(f"--mqtt-port={port}")
+    assert "is no port" in capsys.readouterr().err
+
+
+def test_each_job_has_a_worker_of_its_own_name() -> None:
+    """Also two files of one name, and one that is called as no file of ours may be."""
+    files = (Path("a/alarms.py"), Path("b/alarms.py"), Path("my job.py"))
+    assert worker_names(files) == ["worker-alarms", "worker-alarms-2", "worker-my-job"]
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "words"),
+    [
+        ({"functions": (Path("nix.py"),)}, StopError, "function file nix.py does not exist"),
+        ({"jobs": (Path("nix.py"),)}, StopError, "job file nix.py does not exist"),
+        ({"config": Path("nix.toml")}, SettingsError, "nix.toml"),
+        ({"device": "a b"}, RejectError, "a b"),
+        ({"host": "192.0.2.1"}, StopError, "192.0.2.1"),
+    ],
+)
+def test_what_can_be_checked_is_checked_before_anything_starts(
+    tmp_path: Path, options: dict[str, Any], error: type[Exception], words: str
+) -> None:
+    """Each with what was given."""
+    with pytest.raises(error, match=words):
+        Up(UpOptions(directory=tmp_path, **options))
+
+
+def test_an_age_that_is_none_is_found_first(tmp_path: Path) -> None:
+    """Not after the fifth start of a worker."""
+    config = tmp_path / "c.toml"
+    config.write_text("[worker]\nretention = 'readings=30 days'\n")
+    with pytest.raises(SettingsError, match="'readings=30 days' is not TABLE=AGE"):
+        Up(UpOptions(directory=tmp_path, config=config))
+
+
+@pytest.mark.parametrize("section", ["mqtt", "log", "bridge", "worker", "agent"])
+def test_a_setting_of_any_part_that_does_not_exist_is_found_first(tmp_path: Path, section: str) -> None:
+    """Not when the part starts, in a log that nobody reads."""
+    config = tmp_path / "c.toml"
+    config.write_text(f"[{section}]\nnix = 1\n")
+    with pytest.raises(SettingsError, match="nix"):
+        Up(UpOptions(directory=tmp_path, config=config))
+
+
+def test_the_agents_status_says_whether_functions_are_loaded() -> None:
+    """One that failed before it had a version was not; one that failed later was."""
+    running = {"name": "a", "version": "00ff", "last_error": ""}
+    broken = {"name": "b.py", "version": "", "last_error": "SyntaxError (b.py:3)"}
+    assert loading_failure({}) == (False, "")
+    assert loading_failure({"functions": [running]}) == (True, "")
+    assert loading_failure({"functions": [{**running, "last_error": "raised"}]}) == (True, "")
+    assert loading_failure({"functions": [running, {"name": "c.py", "version": "", "last_error": ""}]}) == (False, "")
+    assert loading_failure({"functions": [running, broken]}) == (False, "b.py: SyntaxError (b.py:3)")
+
+
+def test_the_settings_file_goes_before_what_the_stack_prefers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And so does the environment; every part is given the file."""
+    file = tmp_path / "c.toml"
+    file.write_text("[worker]\nsession_timeout_s = 7\n[[mappings]]\nstream = 's'\n")
+    found = Configuration(file)
+    preferred = {"session_timeout_s": 3, "commit_interval_s": 0.5}
+    assert found.options("worker", preferred) == ["--config", str(file), "--commit-interval-s", "0.5"]
+    monkeypatch.setenv("EDGEWATER_WORKER__COMMIT_INTERVAL_S", "1")
+    assert found.options("worker", preferred) == ["--config", str(file)]
+    assert found.mappings
+    assert Configuration().options("worker", {"a": 1}) == ["--a", "1"]
+    assert not Configuration().mappings
+    assert not found.own_broker
+    assert not found.maps_from_elsewhere
+    file.write_text("[mapping]\nmqtt = 'mqtt://house'\n")
+    assert Configuration(file).own_broker
+    assert Configuration(file).maps_from_elsewhere
+    file.write_text("[[mappings]]\nmqtt = 'mqtt://house'\n")
+    assert not Configuration(file).own_broker
+    assert Configuration(file).maps_from_elsewhere
+
+
+@pytest.mark.parametrize("content", [b"[worker", b"\xff"])
+def test_a_settings_file_that_is_no_toml_is_named(tmp_path: Path, content: bytes) -> None:
+    """With the line."""
+    file = tmp_path / "c.toml"
+    file.write_bytes(content)
+    with pytest.raises(SettingsError, match=r"c\.toml:1: "):
+        Configuration(file)
+
+
+@pytest.mark.parametrize(
+    ("host", "loopback", "shown"),
+    [
+        ("127.0.0.1", True, "127.0.0.1"),
+        ("localhost", True, "localhost"),
+        ("::1", True, "::1"),
+        ("0.0.0.0", False, "127.0.0.1"),
+        ("::", False, "::1"),
+        ("192.0.2.7", False, "192.0.2.7"),
+        ("gateway.local", False, "gateway.local"),
+    ],
+)
+def test_where_a_server_listens_is_where_clients_here_find_it(host: str, loopback: bool, shown: str) -> None:
+    """An address that means all of them is reached by loopback."""
+    assert is_loopback(host) is loopback
+    assert client_host(host) == shown
+
+
+def test_alarms_of_parts_are_printed_once_and_escaped(tmp_path: Path) -> None:
+    """A line each, whatever a device calls itself."""
+    out = io.StringIO()
+    up = Up(UpOptions(directory=tmp_path), out)
+    supervisor = up._stack.supervisor
+    with subprocess.Popen(["true"]) as process:
+        process.wait()
+    process.pid = os.getpid()
+    supervisor.services["bridge"] = Service("bridge", [], process=process)
+    StatusFile(supervisor.run_dir, "bridge").write(alarms=[{"at": 1.0, "text": "lost \x1b[2J"}], alarm_count=1)
+    for _ in range(2):
+        up._status_at_s = 0.0
+        up._checked()
+    assert re.fullmatch(r"\d\d:\d\d:\d\d  ALARM bridge: lost \\x1b\[2J\n", out.getvalue())
+
+
+def test_two_stacks_do_not_share_a_directory(tmp_path: Path) -> None:
+    """The demo's neither: the lock is the stack's."""
+    with Stack(tmp_path), pytest.raises(StopError, match="in use"), Stack(tmp_path):
+        pass
+    with Stack(tmp_path):
+        pass
+
+
+def test_alarms_with_and_without_times_are_read_and_anything_else_is_not() -> None:
+    """As parts write them, or as nobody does."""
+    document = {"alarms": ["plain", {"at": 5, "text": "timed"}, {"at": "x", "text": "odd"}, {"text": 3}, 7, None]}
+    assert alarms_of("p", document) == [Alarm("p", "plain", None), Alarm("p", "timed", 5.0), Alarm("p", "odd", None)]
+    assert alarms_of("p", {}) == []
+    assert alarms_of("p", {"alarms": "text"}) == []
+
+
+def test_each_alarm_is_new_once() -> None:
+    """By the part's count, which begins anew with its process; of more than it keeps, those it has."""
+    watch = AlarmWatch()
+    assert watch.new("p", {}) == []
+    first = {"pid": 1, "alarms": ["a"], "alarm_count": 1}
+    assert [alarm.text for alarm in watch.new("p", first)] == ["a"]
+    assert watch.new("p", first) == []
+    more = {"pid": 1, "alarms": ["b", "c"], "alarm_count": 9}
+    assert [alarm.text for alarm in watch.new("p", more)] == ["b", "c"]
+    assert watch.new("p", {"pid": 2, "alarms": [], "alarm_count": 0}) == []
+    assert [alarm.text for alarm in watch.new("p", {"pid": 2, "alarms": ["d"], "alarm_count": 1})] == ["d"]
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("[worker]\nbootstrap_servers = 'kafka:9092'\n", r"c\.toml:2 \[worker\] bootstrap_servers: .* log of its own"),
+        ("[bridge]\nname = 'x'\nbootstrap_servers = 'k:1'\n", r"c\.toml:3 \[bridge\] bootstrap_servers: .*Kafka"),
+        ("[worker]\njob = 'hot.py'\n", r"c\.toml:2 \[worker\] job: .* edgewater up hot\.py"),
+        ("[mapping]\nmqtt_url = 'mqtt://house'\n", r"c\.toml:1 \[mapping\]: there is no \[\[mappings\]\] table"),
+    ],
+)
+def test_what_up_cannot_follow_is_refused_with_its_line(tmp_path: Path, text: str, words: str) -> None:
+    """And with what to do instead: nothing in the file is passed over without a word."""
+    config = tmp_path / "c.toml"
+    config.write_text(text)
+    with pytest.raises(SettingsError, match=words):
+        Up(UpOptions(directory=tmp_path, config=config))
+
+
+def test_what_up_decides_itself_is_said_and_no_error(tmp_path: Path) -> None:
+    """A file for several machines may name their parts, and have sections for others."""
+    config = tmp_path / "c.toml"
+    config.write_text("[bridge]\nname = 'b'\n[kafka]\n")
+    assert Configuration(config).check() == [
+        f"{config}:2 [bridge] name is not followed: `edgewater up` decides this itself",
+        f"{config}:3 [kafka]: `edgewater up` runs none; this section is for others",
+    ]
+
+
+def test_parts_are_started_as_the_file_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The place of lake, log and spool, further brokers for the bridge, the brokers that functions send to."""
+    config = tmp_path / "c.toml"
+    config.write_text(
+        "[bridge]\nmqtt_url = 'mqtt://house'\n[agent]\nmqtt_urls = 'mqtt://house'\ndir = 'spool'\n"
+        "[worker]\nlake = 's3://bucket/lake'\n[log]\ndir = 'here'\n"
+    )  # fmt: skip
+    stack = Stack(tmp_path, configuration=Configuration(config))
+    started: dict[str, list[str]] = {}
+
+    def start(service: Service) -> None:
+        started[service.name] = list(service.command)
+        stack.supervisor.services[service.name] = service
+
+    monkeypatch.setattr(stack.supervisor, "start", start)
+    monkeypatch.setattr(stack.supervisor, "wait_ready", lambda *_: {"host": "127.0.0.1", "port": 1})
+    addresses = stack.start()
+    stack.start_agent("pi")
+    assert addresses.lake == "s3://bucket/lake"
+    assert "--dir" not in started["log"]
+    assert stack.supervisor.services["bridge"].environment == {
+        "EDGEWATER_BRIDGE__MQTT": "mqtt://127.0.0.1:1,mqtt://house"
+    }
+    assert started["worker"][started["worker"].index("--lake") + 1] == "s3://bucket/lake"
+    assert not {"--mqtt", "--dir"} & set(started["agent-pi"])
+
+
+def test_leaving_the_stack_ends_its_processes(tmp_path: Path) -> None:
+    """All of them, before its directory is free for another."""
+    with Stack(tmp_path) as stack:
+        process = stack.supervisor.start(Service("part", ["sleep", "60"])).process
+        assert process is not None
+        assert process.poll() is None
+    assert process.returncode is not None
+
+
+def test_who_reads_the_greeting_finds_a_stack_that_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As `edgewater import` does, by the status file."""
+    up = Up(UpOptions(directory=tmp_path), io.StringIO())
+    states: list[object] = []
+    monkeypatch.setattr("edgewater_server.stack.up.signal.signal", lambda *_: None)
+    monkeypatch.setattr(up, "_start", lambda: Addresses("mqtt://h", 1, "h:9", "lake"))
+    monkeypatch.setattr(up, "_watch", lambda: states.append((read_status(tmp_path / "run", "up") or {}).get("state")))
+    assert up.run() == 0
+    assert states == ["running"]
+
+
+def test_an_agent_counts_as_started_when_it_is_connected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Not before: what the greeting says to ask would find no rows."""
+    up = Up(UpOptions(directory=tmp_path), io.StringIO())
+    waited: list[tuple[object, object]] = []
+
+    def wait_ready(_name: str, _timeout_s: float, ready: Callable[[dict[str, object]], object]) -> None:
+        waited.append((ready({"ready": True, "connected": ""}), ready({"ready": True, "connected": "mqtt://h"})))
+
+    monkeypatch.setattr(up._stack, "start_agent", lambda *_, **__: "agent-pi")
+    monkeypatch.setattr(up._stack.supervisor, "status", lambda _: {})
+    monkeypatch.setattr(up._stack.supervisor, "wait_ready", wait_ready)
+    monkeypatch.setattr("edgewater_server.stack.up.loading_failure", lambda _: (True, ""))
+    up._start_agent(0)
+    assert waited == [("", "mqtt://h")]
+
+
+def test_troubles_are_told_while_it_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While parts start and end, that some do not answer is no news."""
+    up = Up(UpOptions(directory=tmp_path), io.StringIO())
+    told: list[bool] = []
+
+    def new(_now_s: float, *, troubles: bool) -> list[str]:
+        told.append(troubles)
+        return []
+
+    monkeypatch.setattr(up, "_write_status", lambda: None)
+    monkeypatch.setattr(up._news, "new", new)
+    for state in ("starting", "running", "stopping"):
+        up._state, up._status_at_s = state, 0.0
+        up._checked()
+    assert told == [False, True, False]
+
+
+def test_damaged_ca_database_is_reported_once_and_does_not_end_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("edgewater_server.stack.remote_devices.LOOK_S", 0.0)
+    out = io.StringIO()
+    up = Up(UpOptions(directory=tmp_path), out)
+    up._door = Door(tmp_path, "127.0.0.1", Configuration(), "")
+    with contextlib.closing(up._door._authority):
+        with contextlib.closing(sqlite3.connect(tmp_path / "ca" / DATABASE)) as database:
+            database.execute("DROP TABLE folders")
+        up._follow_address()
+        up._follow_address()
+    assert out.getvalue().count("warning: the broker's certificate cannot be updated") == 1

@@ -1,0 +1,67 @@
+"""A table of a person's own from a file."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet
+import pytest
+
+import lake
+from edgewater.errors import RejectError, StopError
+from lake.cli.commands import add_commands
+from tests.kit.lake_rows import readings
+
+
+def _load(folder: Path, *arguments: str) -> int:
+    parser = argparse.ArgumentParser()
+    add_commands(parser)
+    parsed = parser.parse_args(["load", "--dir", str(folder), *arguments])
+    return int(parsed.run(parsed))
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    """A lake with readings."""
+    with lake.open(tmp_path, create=True) as here:
+        here.commit({"readings": readings(3)})
+    return tmp_path
+
+
+@pytest.mark.parametrize(
+    "text", ["device,limit_c\npi4,74.5\n", "device;limit_c\npi4;74,5\n", "device\tlimit_c\npi4\t74.5\n"]
+)
+def test_a_csv_of_any_dialect_is_joined(folder: Path, text: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """Numbers are numbers, also with a decimal comma."""
+    file = folder / "boilers.csv"
+    file.write_text(text)
+    assert _load(folder, "boilers", str(file)) == 0
+    assert "table boilers has 1 rows: device, limit_c" in capsys.readouterr().out
+    with lake.open(folder) as here:
+        found = here.query("SELECT DISTINCT limit_c FROM readings JOIN boilers USING (device)")
+    assert found.dicts() == [{"limit_c": 74.5}]
+
+
+def test_a_table_is_replaced_only_when_that_is_said(folder: Path) -> None:
+    """And what devices sent never."""
+    file = folder / "sites.parquet"
+    pyarrow.parquet.write_table(pa.table({"device": ["pi4"], "site": ["north"]}), file)
+    assert _load(folder, "sites", str(file)) == 0
+    with pytest.raises(RejectError, match="add --replace"):
+        _load(folder, "sites", str(file))
+    assert _load(folder, "sites", str(file), "--replace") == 0
+    with pytest.raises(RejectError, match="table readings has what devices sent"):
+        _load(folder, "readings", str(file), "--replace")
+    with lake.open(folder) as here:
+        assert (here.snapshot().query("SELECT count(*) AS n FROM readings").dicts()) == [{"n": 3}]
+
+
+def test_what_is_no_table_is_an_error_with_its_file(folder: Path) -> None:
+    """One that is not there, and one whose lines differ."""
+    with pytest.raises(StopError, match=r"cannot read nix\.csv"):
+        _load(folder, "nix", "nix.csv")
+    (folder / "odd.csv").write_text("a,b\n1\n1,2,3\n")
+    with pytest.raises(RejectError, match=r"odd\.csv' is no table"):
+        _load(folder, "odd", str(folder / "odd.csv"))

@@ -1,0 +1,152 @@
+"""The register of devices: set by hand and by spreadsheet, and asked with the readings."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import lake
+from edgewater.cli.main import main
+from lake.devices.registry import registered
+from tests.kit.lake_rows import readings
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Path:
+    """A lake with readings of two pumps."""
+    with lake.open(tmp_path / "lake", create=True) as here:
+        here.commit({"readings": readings(4, device="pump-7", names=("temperature",))})
+        here.commit({"readings": readings(2, device="MAR-7", names=("temperature", "power"))})
+    return tmp_path / "lake"
+
+
+@pytest.fixture
+def devices(place: Path, capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str]]:
+    """`edgewater devices ...`: the exit status, and what it says."""
+
+    def run(command: str, *arguments: object) -> tuple[int, str]:
+        status = main(["devices", command, *map(str, arguments), "--dir", str(place)])
+        said = capsys.readouterr()
+        return status, said.out + said.err
+
+    return run
+
+
+def test_what_is_set_is_asked_with_the_readings(place: Path, devices: Callable[..., tuple[int, str]]) -> None:
+    """A device without a word about it is there, too; a later change leaves the others as they are."""
+    assert devices("set", "pump-7", "site=north", "label.kind=pump", "temperature.unit=°C") == (
+        0,
+        "pump-7: 3 changes\n",
+    )
+    assert devices("set", "*", "power.unit=W")[0] == 0
+    assert devices("set", "pump-7", "site=south", "owner=Ada")[0] == 0
+    assert devices("set", "pump-7", "owner=")[0] == 0
+    with lake.open(place) as here:
+        found = here.query("SELECT device, name, site, owner, label.kind AS kind FROM devices ORDER BY device").dicts()
+        assert found == [
+            {"device": "MAR-7", "name": "MAR-7", "site": None, "owner": None, "kind": None},
+            {"device": "pump-7", "name": "pump-7", "site": "south", "owner": None, "kind": "pump"},
+        ]
+        sql = "SELECT site, unit, count(*) AS n FROM device_readings GROUP BY ALL ORDER BY ALL"
+        assert here.query(sql).dicts() == [
+            {"site": "south", "unit": "°C", "n": 4}, {"site": None, "unit": "W", "n": 1},
+            {"site": None, "unit": None, "n": 1},
+        ]  # fmt: skip
+    assert devices("show", "pump-7")[1].splitlines() == ["site=south", "label.kind=pump", "temperature.unit=°C"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "why"),
+    [
+        (
+            ("pmup-7", "site=north"),
+            "'pmup-7' has never sent anything; did you mean pump-7? For a device that is still to",
+        ),
+        (("pump-7", "sight=north"), "there is no sight; did you mean site?"),
+        (("pump-7", "lable.kind=pump"), "there is no lable.kind; did you mean label.kind?"),
+        (("pump-7", "temperature.high=hot"), "temperature.high='hot' is no number"),
+        (("pump-7", "temperature.high=nan"), "temperature.high='nan' is no number"),
+        (("pump-7", "expected=never"), "expected='never' is neither yes nor no"),
+        (("pump-7", "north"), "write KEY=VALUE"),
+    ],
+)
+def test_mistakes(devices: Callable[..., tuple[int, str]], arguments: tuple[str, ...], why: str) -> None:
+    """With what was probably meant."""
+    devices("set", "pump-7", "label.kind=pump")
+    status, said = devices("set", *arguments)
+    assert status == 1
+    assert why in said
+    assert devices("set", "new-1", "site=north", "--new")[0] == 0
+
+
+class TestSpreadsheets:
+    @pytest.mark.slow
+    def test_there_and_back(self, place: Path, devices: Callable[..., tuple[int, str]], tmp_path: Path) -> None:
+        """As a German spreadsheet saves it; a text that begins like a formula stays one."""
+        file = tmp_path / "devices.csv"
+        devices("set", "pump-7", "name=-1 floor", "temperature.high=80.5")
+        assert devices("export", file) == (0, f"{file}: 2 devices\n")
+        text = file.read_text("utf-8-sig")
+        assert "'-1 floor" in text
+        changed = text.replace(",", ";").replace("80.5", "81,5").replace("MAR-7;", "MAR-7;Mühle", 1)
+        file.write_bytes(changed.encode("cp1252"))
+        assert devices("import", file) == (0, "2 of 2 devices changed\n")
+        assert devices("show", "pump-7")[1].splitlines() == ["name=-1 floor", "temperature.high=81.5"]
+        assert devices("show", "MAR-7")[1] == "name=Mühle\n"
+
+    def test_what_was_changed_meanwhile(self, devices: Callable[..., tuple[int, str]], tmp_path: Path) -> None:
+        """Is not undone."""
+        file = tmp_path / "devices.csv"
+        devices("set", "pump-7", "site=north")
+        devices("export", file)
+        devices("set", "pump-7", "site=south")
+        status, said = devices("import", file)
+        assert status == 1
+        assert "devices.csv:3: 'pump-7' was changed at" in said
+        assert devices("show", "pump-7")[1] == "site=south\n"
+
+    def test_a_name_that_became_a_date(self, devices: Callable[..., tuple[int, str]], tmp_path: Path) -> None:
+        """And nothing of the file is taken."""
+        file = tmp_path / "devices.csv"
+        file.write_text("device;site\npump-7;north\n07. Mär;south\n", "utf-8")
+        status, said = devices("import", file)
+        assert status == 1
+        assert "devices.csv:3: '07. Mär' has never sent anything; did a spreadsheet make a date of its name?" in said
+        assert "nothing is registered" in devices("show", "pump-7")[1]
+
+    @pytest.mark.parametrize(
+        "text",
+        [
+            "sep=;\r\ndevice;name;expected;T.high\r\npump-7;A\u2028B;No;80,5\r\n",
+            "Our pumps, 2026\n\nDevice\tName\tExpected\tT.High\t\npump-7\tA\u2028B\tFALSE\t80.5\t\n\t\t\t\t\n",
+            'name, "device", expected, T.high\r"A\u2028B", pump-7, 0, 80.5\rA\u2028B,pump-7,0,80.5',
+        ],
+    )
+    def test_as_people_save_it(self, devices, tmp_path, text) -> None:
+        """Each says the same."""
+        (tmp_path / "devices.csv").write_bytes(text.encode())
+        assert devices("import", tmp_path / "devices.csv") == (0, "1 of 1 devices changed\n")
+        with lake.open(tmp_path / "lake") as here:
+            found = registered(here.snapshot())["pump-7"].values
+        assert found == {"name": "A\u2028B", "expected": "no", "T.high": "80.5"}
+
+    @pytest.mark.parametrize(
+        ("text", "why"),
+        [
+            ("device,t.high\npump-7,80,5\n", ":2: '5' is in no column; put a value that has ',' in quotes"),
+            ("device,site\npump-7,north\npump-7,south\n", ":3: 'pump-7' is in line 2, too"),
+            ("device,site,Site\npump-7,north,south\n", ":1: the column 'site' is there twice"),
+            ("device,site\npump-7,north\n,south\n", ":3: the line names no device"),
+            ('device,site\npump-7,"north\nMAR-7,south\n', ":3: unexpected end of data"),
+            ("device\tt.high\npump-7\t1,000\n", "t.high='1,000' is no number"),
+            ("name,site\npump-7,north\n", "no column device"),
+        ],
+    )
+    def test_what_could_be_misread(self, devices, tmp_path, text, why) -> None:
+        """Is refused with its line, and nothing is taken."""
+        (tmp_path / "devices.csv").write_text(text)
+        status, said = devices("import", tmp_path / "devices.csv")
+        assert (status, why in said) == (1, True), said
+        assert "nothing is registered" in devices("show", "pump-7")[1]

@@ -1,0 +1,310 @@
+"""The doctor: all is well with a good lake, and each thing that can be wrong is found, and mended if it can be."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable, write_deltalake
+
+import lake
+from edgewater.text.doctor_findings import Finding
+from lake.doctor import log_checks
+from lake.doctor.log_checks import STAGED_S
+from lake.doctor.table_checks import table_findings
+from lake.stores import paths
+from lake.stores.storage import LEFTOVER_S
+from lake.tables.staging import Link
+from lake.transaction_log.coordinator import Coordinator
+from lake.transaction_log.lease import own_place
+from lake.transaction_log.records import Lease
+from tests.kit.lake_rows import readings
+from tests.kit.wait import DEADLINE_S
+
+STATE = b"state" * 5000
+
+
+def _link(origin: int, state: bytes = STATE) -> Link:
+    return Link(
+        job="j", partition=0, origin_transaction=origin, offset=1, topic_id="t", last_record_crc=None, state=state
+    )
+
+
+@pytest.fixture
+def here(tmp_path: Path) -> lake.Lake:
+    """Two tables of two files each, a chain whose state is a file."""
+    here = lake.open(tmp_path / "lake", create=True)
+    for seq in (1, 2):
+        here.commit({"readings": readings(10, seq=seq), "other": pa.table({"n": [seq]})})
+    here._commits.write({}, [_link(0)])
+    here.close()
+    return here
+
+
+def _root(here: lake.Lake) -> Path:
+    return Path(here.location)
+
+
+def _found(here: lake.Lake, *, deep: bool = False) -> dict[str, str]:
+    """Check and subject -> evidence."""
+    examination = here._commits.examine(patience_s=0, deep=deep)
+    assert examination.mended == []
+    return {f"{each.check} {each.subject}": each.evidence for each in examination.findings}
+
+
+def _mended(here: lake.Lake) -> list[str]:
+    """What `mend` mends, when nothing is left."""
+    examination = here._commits.examine(patience_s=0, mend=True)
+    assert examination.findings == []
+    assert here._commits.examine(patience_s=0).findings == []
+    return [f"{each.check} {each.subject}" for each in examination.mended]
+
+
+def _data_file(here: lake.Lake, table: str = "readings") -> Path:
+    return Path(min(here.snapshot().files(table)))
+
+
+def _older(path: Path, seconds: float) -> None:
+    os.utime(path, (time.time() - seconds,) * 2)
+
+
+def test_a_good_lake_is_well(here: lake.Lake, tmp_path: Path) -> None:
+    """Also read to the last value, also an empty one; what it looked at is told."""
+    assert here._commits.examine(deep=True).looked == {"tables": 2, "files": 4, "transaction": 6}
+    assert _found(here, deep=True) == {}
+    assert _found(lake.open(tmp_path / "empty", create=True)) == {}
+
+
+def test_decided_transactions_that_wait_are_applied(here: lake.Lake) -> None:
+    """Nobody made them visible: found, and rolled forward."""
+    number = here._commits.commit(here._commits.prepare({"readings": readings(10, seq=3)}))
+    evidence = _found(here)["transactions waiting"]
+    assert f"1 decided, from {number} to {number}, the oldest at 20" in evidence
+    assert "are not visible, and no applier moved within 0 s (nobody holds the lease)" in evidence
+    assert _mended(here) == ["transactions waiting"]
+    assert here.snapshot().rows("readings") == 30
+
+
+def test_a_transaction_that_is_half_applied_is_finished(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One table has it, the other has not, and it is not published: the tables are not wrong, it waits."""
+    number = here._commits.commit(
+        here._commits.prepare({"readings": readings(10, seq=3), "other": pa.table({"n": [3]})})
+    )
+    with monkeypatch.context() as patched:
+        patched.setattr(Coordinator, "_publish", lambda *_: False)
+        assert here._commits.publish() < number
+    here.close()
+    assert DeltaTable(str(_root(here) / "tables" / "other")).version() == here.snapshot().versions["other"] + 1
+    assert list(_found(here)) == ["transactions waiting"]
+    assert _mended(here) == ["transactions waiting"]
+    assert here.snapshot().transaction == number
+    assert (here.snapshot().rows("readings"), here.snapshot().rows("other")) == (30, 3)
+
+
+def test_a_running_applier_gets_time(here: lake.Lake) -> None:
+    """What is decided a moment ago is no finding when somebody applies it."""
+    number = here._commits.commit(here._commits.prepare({"readings": readings(10, seq=3)}))
+    looks = 0
+    view = here._commits._coordinator.view
+
+    def applying(read):  # type: ignore[no-untyped-def]
+        nonlocal looks
+        looks += 1
+        if looks == 3:
+            here._commits.publish()
+        return view(read)
+
+    here._commits._coordinator.view = applying  # type: ignore[method-assign]
+    assert here._commits.examine(patience_s=DEADLINE_S).findings == []
+    assert here.snapshot().transaction == number
+
+
+def test_an_applier_that_does_not_move_is_told(here: lake.Lake) -> None:
+    """Its lease, its process, and since when it showed no sign of life."""
+    other = lake.open(here.location)
+    other._commits.publish()
+    other.commit({"other": pa.table({"n": [3]})})  # it holds the lease from here on
+    here._commits.commit(here._commits.prepare({"readings": readings(10, seq=3)}))
+    evidence = _found(here)["transactions waiting"]
+    assert f"of process {os.getpid()}, last sign of life 0 s ago" in evidence or "sign of life 1 s ago" in evidence
+
+
+def test_a_lease_of_a_dead_process_is_given_back(here: lake.Lake) -> None:
+    """The process is of this very machine, and runs no more."""
+    coordinator = here._commits._coordinator
+    with coordinator._log_lock:
+        state = coordinator._log.refresh().lease
+        assert state is not None
+        lease = Lease(state.number, "h", 5000, own_place(), "999999999 1")
+        added = coordinator._log.add(lambda log_state: lease, "lake.lease")
+    assert added is not None
+    assert (
+        f"lease {added[0]} is held by process 999999999 of this machine, which runs no more"
+        in _found(here)["lease holder"]
+    )
+    assert _mended(here) == ["lease holder"]
+
+
+def test_a_delta_log_that_is_behind_is_found(here: lake.Lake) -> None:
+    """Its last version is gone: only a copy has it."""
+    (_root(here) / "tables/readings/_delta_log" / f"{1:020d}.json").rename(_root(here) / "saved")
+    (_root(here) / "tables/other/_delta_log" / f"{2:020d}.json").unlink()
+    found = _found(here)
+    assert found["tables other behind"] == "the Delta log of other ends with version 1, published is 2"
+    assert "tables readings log" in found
+    examination = here._commits.examine(patience_s=0, mend=True)
+    assert (len(examination.findings), examination.mended) == (len(found), [])
+
+
+def test_a_delta_log_that_somebody_else_writes_is_found(here: lake.Lake) -> None:
+    """It is ahead of what is published; which versions, and by what."""
+    write_deltalake(str(_root(here) / "tables/other"), pa.table({"n": [7]}), mode="append")
+    evidence = _found(here)["tables other ahead"]
+    assert "the Delta log of other has version 3, published is 2: somebody else than the lake wrote it" in evidence
+    assert "3: WRITE by delta-rs:" in evidence
+    commit = _root(here) / "tables/other/_delta_log" / f"{3:020d}.json"
+    commit.write_bytes(commit.read_bytes()[:-9])
+    assert "(3: cut short)" in _found(here)["tables other ahead"]
+    assert here._commits.examine(patience_s=0, mend=True).mended == []
+
+
+def test_a_busy_writer_is_nothing_wrong(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It commits after each time that the doctor has asked the log, before it looks at the tables."""
+    seqs = iter(range(3, 9))
+
+    def looked_late(*arguments: Any, **options: Any) -> Iterator[Finding]:
+        with lake.open(here.location) as writer:
+            writer.commit({"readings": readings(10, seq=next(seqs))})
+        return table_findings(*arguments, **options)
+
+    monkeypatch.setattr(log_checks, "table_findings", looked_late)
+    assert _found(here) == {}
+    next(_root(here).glob("tables/other/*.parquet")).unlink()
+    assert len(_found(here)) == 1
+
+
+def test_a_version_with_other_files_is_found(here: lake.Lake) -> None:
+    """Somebody replaced a commit of the Delta log: the lake's log says what belongs into it."""
+    commit = _root(here) / "tables/other/_delta_log" / f"{2:020d}.json"
+    lines = [line for line in commit.read_text().splitlines() if '"add"' not in line]
+    commit.write_text("\n".join(lines))
+    evidence = _found(here)["tables other content"]
+    assert "of the files, version 2 of other lacks 1 that the lake's log has" in evidence
+
+
+def test_files_that_are_missing_or_cut_are_found(here: lake.Lake) -> None:
+    """By name and size; of decisions that wait too."""
+    _data_file(here).unlink()
+    cut = _data_file(here, "other")
+    cut.write_bytes(cut.read_bytes()[:-1])
+    prepared = here._commits.prepare({"readings": readings(10, seq=3)})
+    here._commits.commit(prepared)
+    waiting = prepared.decision.changes["readings"].adds[0].path
+    (_root(here) / "tables/readings" / waiting).unlink()
+    examination = here._commits.examine(patience_s=0)
+    evidence = [each.evidence for each in examination.findings if each.check == "files"]
+    assert f"1 live files of readings are missing: {waiting}" in evidence
+    assert any(text.startswith("1 live files of readings are missing:") and waiting not in text for text in evidence)
+    size = cut.stat().st_size
+    assert f"1 live files of other have a wrong size: {cut.name} ({size} bytes, not {size + 1})" in evidence
+
+
+def test_files_with_other_content_are_found_by_reading(here: lake.Lake) -> None:
+    """The size is right, the content is not: --deep sees it."""
+    path = _data_file(here)
+    content = bytearray(path.read_bytes())
+    middle = len(content) // 3
+    content[middle : middle + 40] = bytes(40)
+    path.write_bytes(bytes(content))
+    assert _found(here) == {}
+    assert path.name in _found(here, deep=True)["files readings content"]
+
+
+def test_states_that_are_missing_or_damaged_are_found(here: lake.Lake) -> None:
+    """A chain cannot go on without its state."""
+    (path,) = (_root(here) / "states").iterdir()
+    content = path.read_bytes()
+    name = f"states/{path.name}"
+    path.write_bytes(content[:-1])
+    assert _found(here) == {
+        f"states j/0 {name}": f"{name}, the state of j/0 at transaction 6, has {len(content) - 1} bytes, "
+        f"not {len(content)}"
+    }
+    path.write_bytes(b"S" + content[1:])
+    assert _found(here) == {}
+    assert _found(here, deep=True)[f"states j/0 {name}"].endswith("has another checksum")
+    path.unlink()
+    assert _found(here)[f"states j/0 {name}"].endswith("is missing")
+
+
+def test_what_was_staged_and_given_up_is_deleted(here: lake.Lake) -> None:
+    """A kill between the abort and the deleting left it."""
+    prepared = here._commits.prepare({"readings": readings(10, seq=3)}, [_link(6)])
+    assert here._commits._coordinator.give_up(prepared.decision.staging)
+    evidence = _found(here)["staged given up"]
+    assert evidence.startswith("2 files of transactions that were given up, or can never be decided any more: states/")
+    assert _mended(here) == ["staged given up"]
+    assert not list(_root(here).rglob(f"{prepared.decision.staging}*"))
+
+
+def test_what_was_staged_long_ago_is_given_up_first(here: lake.Lake) -> None:
+    """A young one may be decided yet; an old one is ruled out by a record, then deleted; its writer stages again."""
+    young = here._commits.prepare({"readings": readings(10, seq=3)})
+    old = here._commits.prepare({"readings": readings(10, seq=4)})
+    for path in _root(here).rglob(f"{old.decision.staging}*"):
+        _older(path, STAGED_S + 60)
+    assert _found(here)["staged undecided"].startswith(
+        f"1 files of 1 transactions that were staged more than {STAGED_S} s"
+    )
+    assert _mended(here) == ["staged undecided"]
+    assert list(_root(here).rglob(f"{young.decision.staging}*"))
+    assert not list(_root(here).rglob(f"{old.decision.staging}*"))
+    with pytest.raises(Exception, match="aborted"):
+        here._commits.commit(old)
+    assert here._commits.commit(young)
+
+
+def test_temporary_files_are_deleted_when_they_are_old(here: lake.Lake) -> None:
+    """Of records, and of commits of Delta logs."""
+    old = [
+        _root(here) / paths.STAGING / ("1" * 32),
+        _root(here) / "tables/other/_delta_log" / "00000000000000000001.json#1",
+    ]
+    young = _root(here) / paths.STAGING / ("0" * 32)
+    for path in (young, *old):
+        path.write_text("{")
+    for path in old:
+        _older(path, LEFTOVER_S + 60)
+    assert _found(here)["temporary files"].startswith(
+        f"2 temporary files are older than {LEFTOVER_S:.0f} s: tables/other/"
+    )
+    assert _mended(here) == ["temporary files"]
+    assert (young.exists(), [path.exists() for path in old]) == (True, [False, False])
+
+
+def test_the_command_tells_and_mends(here: lake.Lake, capsys: pytest.CaptureFixture[str]) -> None:
+    """Exit status 0 when all is well, 1 when something is wrong, 0 again when it is mended."""
+    from tests.unit.lake.cli.test_commands import _run
+
+    assert _run("doctor", "--dir", here.location) == 0
+    assert capsys.readouterr().out == "all is well: 2 tables with 4 files at transaction 6\n"
+    prepared = here._commits.prepare({"readings": readings(10, seq=3)})
+    here._commits._coordinator.give_up(prepared.decision.staging)
+    assert _run("doctor", "--dir", here.location) == 1
+    out = capsys.readouterr().out
+    assert out.startswith("WRONG  staged    1 files of transactions that were given up")
+    assert "-> `edgewater lake doctor --mend` deletes them" in out
+    assert out.endswith("1 wrong in 2 tables with 4 files at transaction 6\n")
+    assert _run("doctor", "--dir", here.location, "--json") == 1
+    (line,) = capsys.readouterr().out.splitlines()
+    assert {**json.loads(line), "evidence": "", "mend": ""} == {
+        "check": "staged", "subject": "given up", "evidence": "", "mend": "", "mended": False,
+    }  # fmt: skip
+    assert _run("doctor", "--dir", here.location, "--mend") == 0
+    assert capsys.readouterr().out.startswith("mended  staged    1 files")

@@ -1,0 +1,48 @@
+"""pandas costs half a second, so that our own processes load it only for who asks."""
+
+import subprocess
+import sys
+
+import pyarrow as pa
+import pytest
+
+import lake
+
+pytest.importorskip("pandas")
+
+_PROGRAM = """
+import sys
+from lake.lazy_imports.deferred_pandas import pandas_later
+pandas_later()
+import pyarrow
+table = pyarrow.table({"v": [1, None]})
+print("pandas" in sys.modules)
+if sys.argv[1] == "import":
+    import pandas
+    frame = pandas.DataFrame({"v": [1.5, None]})
+else:
+    frame = table.to_pandas()
+print(pyarrow.array(frame["v"]).null_count, pyarrow.table(frame).column("v").null_count)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["import", "to_pandas"])
+def test_pyarrow_knows_pandas_from_its_first_use_on(way):
+    """A missing value of a DataFrame is null then, as in any other process."""
+    said = subprocess.run([sys.executable, "-c", _PROGRAM, way], capture_output=True, text=True, check=True).stdout
+    assert said.split() == ["False", "1", "1"]
+
+
+def test_a_query_loads_no_pandas(tmp_path):
+    """Nor does what it imports."""
+    with lake.open(tmp_path, create=True) as here, here.transaction() as change:
+        change.append("t", pa.table({"n": [1]}))
+    program = f"""
+import sys
+from edgewater.cli.main import main
+assert main(["query", "--dir", {str(tmp_path)!r}, "FROM t"]) == 0
+print("pandas" in sys.modules)
+"""
+    said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    assert said.split()[-1] == "False"

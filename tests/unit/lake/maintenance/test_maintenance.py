@@ -1,0 +1,761 @@
+"""Maintenance's decisions and its steps on small lakes: what is merged, expired and deleted, and what never is."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from deltalake import DeltaTable
+
+import lake
+from edgewater.errors import RejectError, RetryError, SettingsError
+from edgewater.system.clock import ManualClock
+from lake.api import Lake
+from lake.commits import Commits
+from lake.maintenance import file_merging
+from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileFacts, Limits, to_merge
+from lake.maintenance.report import Report
+from lake.maintenance.retention_policy import expiring, has_marks, parsed_retention, time_column
+from lake.maintenance.scheduler import Policy
+from lake.maintenance.throttle import REST_S_MAX, Pace
+from lake.maintenance.vacuum_plan import condemned
+from lake.query.errors import QueryTooLargeError
+from lake.stores.storage import DirectoryStorage, Storage
+from lake.tables.aggregate import partials_from
+from lake.tables.schema import FOLD, READINGS, READINGS_1M, columns_of
+from lake.tables.staging import Link
+from lake.transaction_log.log import TransactionLog
+from lake.transaction_log.log_state import Parameters
+from lake.transaction_log.records import Change, Decision, File, Record, RemovedFile
+from stream_jobs.worker.maintenance_thread import UpkeepThread
+from tests.kit.lake_keeper import keep
+from tests.kit.lake_log import AT_US, HandmadeLog, decision, lease, staging
+from tests.kit.lake_rows import readings
+from tests.kit.wait import DEADLINE_S, until
+
+HOUR_US = 3_600_000_000
+LIMITS = Limits(1_000_000, 1_000_000)
+
+
+def facts(*rows: int) -> list[FileFacts]:
+    """Files of so many rows."""
+    return [FileFacts(f"{index:03d}", 10 * count, count) for index, count in enumerate(rows)]
+
+
+# Merging
+
+
+def test_too_few_files_are_left_alone() -> None:
+    """One file less than FILES_MIN, none; FILES_MIN equal ones, all."""
+    assert to_merge(facts(*[5] * (FILES_MIN - 1)), LIMITS) == ()
+    assert len(to_merge(facts(*[5] * FILES_MIN), LIMITS)) == FILES_MIN
+
+
+def test_a_large_file_waits_until_the_others_are_enough() -> None:
+    """It is merged when it holds at most 1 / GROWTH of the rows."""
+    small = [5] * FILES_MIN
+    large = sum(small) // (GROWTH - 1)
+    assert len(to_merge(facts(*small, large), LIMITS)) == FILES_MIN + 1
+    assert len(to_merge(facts(*small, large + 1), LIMITS)) == FILES_MIN
+
+
+def test_a_merge_has_limits() -> None:
+    """Bytes and rows of all files; and what has half of either is done with."""
+    assert len(to_merge(facts(*[100] * 50), Limits(10_000, 1_000_000))) == 10
+    assert len(to_merge(facts(*[100] * 50), Limits(1_000_000, 900))) == 9
+    assert to_merge(facts(*[100] * 50), Limits(2000, 1_000_000)) == ()
+
+
+# Retention
+
+
+def test_ages_are_read() -> None:
+    """With every unit; nothing is nothing."""
+    assert parsed_retention("") == {}
+    assert parsed_retention(" a=60min, b=12h,c=30d,d=2w,e=1y ,f=7200s") == {
+        "a": 3600, "b": 43_200, "c": 2_592_000, "d": 1_209_600, "e": 31_536_000, "f": 7200,
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize("text", ["readings", "readings=30", "a=1d,a=2d", "a=5min", "a=1001y", "a=-1d", "A=1d"])
+def test_what_is_no_age_is_refused(text: str) -> None:
+    """Also one under an hour, which could only be a mistake."""
+    with pytest.raises(SettingsError, match="retention"):
+        parsed_retention(text)
+
+
+def test_the_time_of_a_table() -> None:
+    """`ts`, else the first timestamp; of partial rows a key."""
+    assert time_column(columns_of(READINGS, "readings")) == "ts"
+    assert time_column(columns_of(READINGS_1M, "readings_1m")) == "minute"
+    assert time_column(columns_of(pa.schema([("a", pa.int64())]), "t")) is None
+
+
+def test_whole_files_and_files_across_the_border() -> None:
+    """By highest and lowest time; rows without a time keep a file from going as a whole."""
+    old = FileFacts("old", 1, 10, 0, 99)
+    across = FileFacts("across", 1, 10, 0, 100)
+    nulls = FileFacts("nulls", 1, 10, 0, 99, 3)
+    unknown = FileFacts("unknown", 1, 10, None, None)
+    young = FileFacts("young", 1, 10, 100, 200)
+    timeless = FileFacts("timeless", 1, 10, None, None, 10)
+    found = expiring([old, across, nulls, unknown, young, timeless], 100)
+    assert (found.whole, found.border) == ((old,), (across, nulls, unknown))
+
+
+# Vacuum
+
+
+def path(name: str, base: int = 0, table: str = "t") -> str:
+    """A data file of the staging id `name`."""
+    return f"tables/{table}/{staging(name, base)}-0.parquet"
+
+
+def file_name(name: str, base: int = 0) -> str:
+    """The same, within its table."""
+    return path(name, base).rpartition("/")[2]
+
+
+def test_what_a_lake_needs_is_not_condemned() -> None:
+    """Live files, files removed less than an hour ago or not yet out of the snapshot, what may yet be decided."""
+    handmade = HandmadeLog()
+    handmade.give(lease(0))
+    handmade.give(decision("a", adds=(file_name("a"),)))
+    handmade.give(decision("b", adds=(file_name("b"),)))
+    handmade.publish(3)
+    handmade.give(decision("c", adds=(file_name("c"),), removes=(file_name("a"),)))
+    assert condemned(handmade.state, [path(name) for name in "abcd"], handmade.at_us + HOUR_US // 2).files == ()
+    handmade.publish(5)
+    found = condemned(handmade.state, [path(name) for name in "abcd"], handmade.at_us)
+    assert (found.files, found.orphans, found.to_abort) == ((), (), ())
+    assert (found.undated, found.ripe_us) == (False, handmade.at_us + HOUR_US)
+
+
+def test_a_removed_file_goes_after_an_hour() -> None:
+    """When a record says that it has passed; and never while a decision that removes it is not published."""
+    handmade = HandmadeLog()
+    handmade.give(lease(0))
+    handmade.give(decision("a", adds=(file_name("a"),)))
+    handmade.publish(2)
+    handmade.give(decision("b", adds=(file_name("b"),), removes=(file_name("a"),)))
+    handmade.publish(4)
+    handmade.at_us += HOUR_US + 1
+    handmade.give(decision("c", removes=(file_name("b"),)))
+    handmade.state.removed.clear()  # as after another hour without a publication
+    found = condemned(handmade.state, [path(name) for name in "ab"], handmade.at_us)
+    assert found.files == (path("a"),)
+
+
+def test_a_removed_file_is_kept_from_its_publication_on() -> None:
+    """However long that was after its decision: until then readers pin the snapshot that has it."""
+    handmade = HandmadeLog()
+    handmade.give(lease(0))
+    handmade.give(decision("a", adds=(file_name("a"),)))
+    handmade.publish(2)
+    handmade.give(decision("b", removes=(file_name("a"),)))
+    handmade.at_us += 2 * HOUR_US
+    handmade.publish(4)
+    assert condemned(handmade.state, [path("a")], handmade.at_us).files == ()
+    for minutes, files in ((59, ()), (2, (path("a"),))):
+        handmade.at_us += minutes * 60_000_000
+        handmade.give(decision(f"c{minutes}", base=handmade.state.number))
+        handmade.publish(handmade.state.number)
+        assert condemned(handmade.state, [path("a")], handmade.at_us).files == files
+
+
+def test_an_orphan_is_aborted_before_its_file_goes() -> None:
+    """An hour after it was staged, by the numbers of publications; not earlier."""
+    handmade = HandmadeLog()
+    handmade.give(lease(0))
+    handmade.give(decision("a"))
+    handmade.publish(2)
+    old, young = path("x", 2), path("y", 3)
+    found = condemned(handmade.state, [old, young], handmade.at_us)
+    assert (found.to_abort, found.undated, found.ripe_us) == ((), True, handmade.at_us + HOUR_US)
+    found = condemned(handmade.state, [old, young], handmade.at_us + HOUR_US + 1)
+    assert (found.files, found.to_abort, found.undated, found.ripe_us) == ((), (staging("x", 2),), True, None)
+    assert handmade.abort("x", 2) is None
+    found = condemned(handmade.state, [old, young], handmade.at_us)
+    assert (found.orphans, found.files) == ((old,), ())
+
+
+def test_files_that_are_not_ours_stay() -> None:
+    """Whatever somebody put there."""
+    found = condemned(HandmadeLog().state, ["tables/t/part-0.parquet", "tables/t/_delta_log", "states/x"], AT_US)
+    assert (found.files, found.orphans, found.to_abort, found.undated) == ((), (), (), False)
+
+
+# Steps on a lake
+
+
+@pytest.fixture
+def clock() -> ManualClock:
+    """A clock that stands."""
+    return ManualClock(AT_US)
+
+
+@pytest.fixture
+def here(tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> lake.Lake:
+    """An empty lake, whose maintenance finds nothing that queries of other tests have left."""
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    return lake.open(tmp_path / "lake", create=True, clock=clock)
+
+
+def fill(here: lake.Lake, transactions: int, first: int = 1) -> None:
+    """Transactions of 4 readings with their aggregates, of two devices in turn."""
+    for seq in range(first, first + transactions):
+        rows = readings(4, seq=seq, device=f"d{seq % 2}")
+        here.commit({"readings": rows, "readings_1m": partials_from(rows)})
+
+
+def sorted_rows(table: pa.Table) -> list[dict[str, object]]:
+    """As dictionaries, in an order of their own."""
+    return sorted(table.to_pylist(), key=repr)
+
+
+@pytest.mark.slow
+def test_merging_keeps_rows_and_sorts_them(here: lake.Lake, tmp_path: Path) -> None:
+    """One file a table, sorted by device and time; partial rows of one key are one; nothing is new to a stream."""
+    fill(here, FILES_MIN)
+    before = sorted_rows(here.table("readings").scan().arrow())
+    folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
+    old = here.snapshot()
+    upkeep = here._commits.maintenance()
+    done = keep(upkeep)
+    assert len(done) == 2
+    assert all("merged into" in text for text in done)
+    assert sorted_rows(here.table("readings").scan().arrow()) == before
+    assert sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow()) == folded
+    assert here.query("SELECT count(*) AS n FROM readings_1m_partials").arrow()["n"].to_pylist() == [4]
+    (merged,) = here.snapshot().files("readings")
+    rows = pq.read_table(merged).select(["device", "ts"]).to_pylist()
+    assert rows == sorted(rows, key=lambda row: (row["device"], row["ts"]))
+    assert sorted_rows(old.query("FROM readings").arrow()) == before
+    actions = (tmp_path / "lake/tables/readings/_delta_log" / f"{FILES_MIN + 1:020d}.json").read_text("utf-8")
+    assert '"dataChange":true' not in actions
+    assert actions.count('"dataChange":false') == FILES_MIN + 1
+    report = upkeep.report.fields()
+    assert (report["merges"], report["files_merged"], report["errors"]) == (2, 2 * FILES_MIN, 0)
+    assert report["tables"]["readings"]["files"] == 1
+    assert report["last_merge_us"] == AT_US
+    assert DeltaTable(tmp_path / "lake/tables/readings").to_pyarrow_table().num_rows == 4 * FILES_MIN
+
+
+def test_a_table_without_device_and_time_is_merged_too(here: lake.Lake) -> None:
+    """With columns that came later; nulls, NaN and all types stay what they are."""
+    values = pa.table({"a": pa.array([None, float("nan"), -0.0]), "b": ["x", None, ""], "c": [b"\x00", None, b""]})
+    for index in range(FILES_MIN):
+        more = {"d": pa.array([index] * 3, pa.int8())} if index >= 4 else {}
+        here.commit({"t": pa.table({**dict(zip("abc", values.columns, strict=True)), **more})})
+    before = repr(sorted_rows(here.query("FROM t").arrow()))
+    keep(here._commits.maintenance())
+    assert len(here.snapshot().files("t")) == 1
+    assert repr(sorted_rows(here.query("FROM t").arrow())) == before
+
+
+def test_partial_rows_with_nulls_at_their_ends_stay_apart(here: lake.Lake) -> None:
+    """HandmadeLog them for good would depend on the order in which they are merged."""
+    schema = pa.schema(
+        [
+            pa.field("k", pa.string(), metadata={FOLD: b"key"}),
+            pa.field("i", pa.int64(), metadata={FOLD: b"min"}),
+            pa.field("v", pa.int64(), metadata={FOLD: b"first(i)"}),
+        ]
+    )
+    for index in range(FILES_MIN):
+        here.commit({"t": pa.table({"k": ["x"], "i": [index], "v": [None if index == 3 else index]}, schema)})
+    keep(here._commits.maintenance())
+    assert here.query("SELECT i, v FROM t_partials ORDER BY i").arrow().to_pylist() == [
+        {"i": 0, "v": 0}, {"i": 3, "v": None},
+    ]  # fmt: skip
+
+
+@pytest.mark.slow
+def test_partial_rows_are_folded_in_pieces(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Of bounded size, so that memory does not limit a merge: what a reader sees is the same, in the same order."""
+    monkeypatch.setattr(file_merging, "FOLD_ROWS", 5)
+    for seq in range(1, FILES_MIN + 1):
+        here.commit({"readings_1m": partials_from(readings(6, seq=seq, device=f"d{seq % 2}", step_us=60_000_000))})
+    folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
+    keep(here._commits.maintenance())
+    assert sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow()) == folded
+    (merged,) = here.snapshot().files("readings_1m")
+    rows = pq.read_table(merged).select(["device", "minute"]).to_pylist()
+    assert rows == sorted(rows, key=lambda row: (row["device"], row["minute"]))
+    assert len(folded) <= len(rows) < len(folded) + 6 * FILES_MIN // 5
+
+
+def test_rows_that_are_missing_stop_a_merge(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing is decided, the file is gone, and the table is left alone for a while."""
+    fill(here, FILES_MIN)
+    monkeypatch.setattr(file_merging.Source, "rows", property(lambda self: 1000))
+    upkeep = here._commits.maintenance()
+    files = here.snapshot().files("readings")
+    with pytest.raises(RetryError, match=f"{4 * FILES_MIN} rows were read of {FILES_MIN} files, 1000 are there"):
+        upkeep.step()
+    assert here.snapshot().files("readings") == files
+    assert len(list(Path(files[0]).parent.glob("*.parquet"))) == FILES_MIN
+    assert all("readings:" not in text for text in keep(upkeep))
+
+
+def test_a_merge_without_enough_memory_is_tried_with_fewer_rows(
+    here: lake.Lake, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """At once with half as many as it had; where they are few already, after a pause. After an hour more are tried."""
+    monkeypatch.setattr("lake.maintenance.file_replacement._ROWS_MIN", 4 * FILES_MIN)
+    most = 16 * FILES_MIN
+    for seq in range(1, most // 4 + 1):
+        here.commit({"readings": readings(4, seq=seq)})
+    upkeep = here._commits.maintenance()
+    tried: list[int] = []
+
+    def refuse(storage: object, source: file_merging.Source, *arguments: object, **more: object) -> File:
+        tried.append(source.rows)
+        raise QueryTooLargeError("the query needs more memory than it may have")
+
+    monkeypatch.setattr("lake.maintenance.file_replacement.rewritten", refuse)
+    assert upkeep.step() == (
+        f"readings: to merge {most} rows takes more than the 268,435,456 bytes of memory that there are for it; "
+        f"the next merge has at most {most // 2}"
+    )
+    assert upkeep.step() is not None
+    with pytest.raises(QueryTooLargeError):
+        upkeep.step()
+    assert upkeep.step() is None
+    clock.advance(3600)
+    assert upkeep.step() is not None
+    assert tried == [most, most // 2, most // 4, most]
+
+
+def test_a_table_that_cannot_be_read_is_left_alone(
+    here: lake.Lake, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """For a while that doubles."""
+    for seq in range(1, FILES_MIN + 1):
+        here.commit({"readings": readings(4, seq=seq)})
+    upkeep = here._commits.maintenance()
+
+    def refuse(*arguments: object, **more: object) -> File:
+        raise RejectError("no Parquet file")
+
+    monkeypatch.setattr("lake.maintenance.file_replacement.rewritten", refuse)
+    for pause_s in (60, 120, 240):
+        with pytest.raises(RejectError, match="no Parquet file"):
+            upkeep.step()
+        clock.advance(pause_s - 1)
+        assert upkeep.step() is None
+        clock.advance(1)
+
+
+def test_a_merge_of_long_texts_holds_few_rows_at_once(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Parts are bounded in bytes, not only in rows."""
+    monkeypatch.setattr(file_merging, "PART_BYTES", 1_000_000)
+    monkeypatch.setattr(file_merging, "_BATCH_ROWS", 100)
+    written = file_merging.write_parts
+    sizes: list[int] = []
+
+    def note(storage: Storage, schema: pa.Schema, parts: Iterable[pa.Table], *place: Any) -> File:
+        return written(storage, schema, ((sizes.append(part.nbytes), part)[1] for part in parts), *place)
+
+    monkeypatch.setattr(file_merging, "write_parts", note)
+    names = [letter * 2500 for letter in "abcd"]
+    for seq in range(1, FILES_MIN + 1):
+        here.commit({"readings": readings(500, seq=seq, names=names)})
+    before = sorted_rows(here.table("readings").scan().arrow())
+    keep(here._commits.maintenance())
+    assert sorted_rows(here.table("readings").scan().arrow()) == before
+    assert len(sizes) > 5
+    assert max(sizes) < 1_400_000
+
+
+def test_a_merge_is_void_when_one_of_its_files_is_gone(here: lake.Lake) -> None:
+    """It gives up quietly: no row is gone or twice, and its file does not stay."""
+    fill(here, FILES_MIN)
+    upkeep = here._commits.maintenance()
+
+    folder = Path(here.location) / "tables/readings"
+
+    def meanwhile() -> None:
+        if len(list(folder.glob("*.parquet"))) == FILES_MIN:
+            return  # nothing is being merged yet
+        coordinator = here._commits._coordinator
+        name, paths = coordinator.view(lambda log_state: ("readings", list(log_state.tables["readings"].files)))
+        size = os.path.getsize(folder / paths[0])
+        removal = Change(removes=(RemovedFile(paths[0], size),))
+        base = coordinator.view(lambda log_state: log_state.number)
+        coordinator.commit(Decision(staging("gone", base), {name: removal}))
+
+    done = upkeep.step(meanwhile)
+    assert done is not None
+    assert "for nothing" in done
+    assert upkeep.report.given_up == 1
+    here._commits.publish()
+    assert here.snapshot().rows("readings") == 4 * (FILES_MIN - 1)
+    assert len(list(folder.glob("*.parquet"))) == FILES_MIN
+
+
+def test_a_merge_that_counted_keeps_its_file(
+    tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Maintenance is stopped when its decision is there and before it knows, until nobody remembers the staging id."""
+    monkeypatch.setattr(
+        "lake.transaction_log.log.due", lambda log_state, checkpoint: log_state.number >= checkpoint + 5
+    )
+    lake_id = lake.open(tmp_path, create=True, clock=clock).lake_id
+    stopped, other = (
+        Lake(Commits(DirectoryStorage(tmp_path), lake_id, Parameters(staging_expires_after=20), clock))
+        for _ in range(2)
+    )
+    fill(stopped, FILES_MIN)
+    upkeep = stopped._commits.maintenance()
+    create = TransactionLog._create
+
+    def create_then_sleep(self: TransactionLog, record: Record, point: str) -> bool:
+        created = create(self, record, point)
+        if isinstance(record.body, Decision) and record.body.note == "compaction":
+            monkeypatch.setattr(TransactionLog, "_create", create)
+            clock.advance(60)  # the lease is lost
+            for number in range(30):
+                other.commit({"others": pa.table({"a": [number]})})
+        return created
+
+    monkeypatch.setattr(TransactionLog, "_create", create_then_sleep)
+    monkeypatch.setattr(DirectoryStorage, "turn", lambda *_: nullcontext())
+    assert upkeep.step() is not None
+    assert upkeep.report.given_up == 1
+    assert len(other.snapshot().files("readings")) == 1
+    assert other.query("SELECT count(*) AS n FROM readings").arrow()["n"].to_pylist() == [4 * FILES_MIN]
+
+
+def test_only_the_holder_of_the_lease_works(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
+    """Another one does nothing, until the lease is given back."""
+    fill(here, FILES_MIN)
+    other = lake.open(tmp_path / "lake", clock=clock)._commits.maintenance()
+    assert other.step() is None
+    assert not other.report.elected
+    here.close()
+    assert keep(other) != []
+    assert other.report.elected
+
+
+def test_old_rows_are_taken_out(here: lake.Lake, clock: ManualClock) -> None:
+    """Whole files, and most of a file; a file with fewer old rows, and rows without a time, stay."""
+
+    def hours_ago(*ages: float | None) -> pa.Table:
+        now = datetime.fromtimestamp(AT_US / 1e6, UTC)
+        times = [None if age is None else now - timedelta(hours=age) for age in ages]
+        return pa.table({"ts": pa.array(times, pa.timestamp("us", tz="UTC")), "n": range(len(ages))})
+
+    for ages in ([30, 29], [30, 29, 26, 1], [30, 1, 1], [None, 30, 29], [1000, 1, 2, 3]):
+        here.commit({"t": hours_ago(*ages)})
+    here.commit({"kept": hours_ago(30, 30)})
+    before = here.snapshot()
+    upkeep = here._commits.maintenance({"t": 24 * 3600, "absent": 3600})
+    done = keep(upkeep)
+    assert len(done) == 3, done
+    assert upkeep.report.rows_expired == 7
+    assert sorted(here.query("SELECT n FROM t").arrow()["n"].to_pylist()) == [0, 0, 0, 1, 1, 2, 2, 3, 3]
+    assert here.snapshot().rows("kept") == 2
+    assert before.query("SELECT count(*) AS n FROM t").arrow()["n"].to_pylist() == [16]
+    clock.advance(24 * 3600)
+    keep(upkeep)
+    assert here.query("SELECT ts FROM t").arrow()["ts"].to_pylist() == [None]
+
+
+def test_rows_of_a_clock_that_was_not_set_are_as_old_as_their_arrival(here: lake.Lake, clock: ManualClock) -> None:
+    """Alone in a file, and beside others, whose age is by `ts`; a day later they go too."""
+
+    def landed(*times_us: int) -> pa.Table:
+        """Rows that arrive now, and are marked where their time is that of 1970."""
+        return pa.table(
+            {
+                "ts": pa.array(times_us, pa.timestamp("us", tz="UTC")),
+                "received_at": pa.array([clock.time_us()] * len(times_us), pa.timestamp("us", tz="UTC")),
+                "unset_clock": pa.array(["boot" if at_us < HOUR_US else None for at_us in times_us], pa.string()),
+            }
+        )
+
+    old_us, now_us = AT_US - 25 * HOUR_US, AT_US
+    for times_us in ([1, 2], [3, old_us, old_us], [4, now_us], [old_us]):
+        here.commit({"readings": landed(*times_us)})
+    upkeep = here._commits.maintenance({"readings": 24 * 3600})
+    keep(upkeep)
+    left = "SELECT epoch_us(ts) AS ts FROM readings ORDER BY ts"
+    assert here.query(left).arrow()["ts"].to_pylist() == [1, 2, 3, 4, now_us]
+    clock.advance(24 * 3600 + 1)
+    keep(upkeep)
+    assert here.query(left).arrow()["ts"].to_pylist() == []
+
+
+def test_marks_are_those_of_device_rows() -> None:
+    """A table of one's own may have columns of these names, of other types."""
+    assert has_marks(columns_of(READINGS, "readings"))
+    assert not has_marks(columns_of(READINGS_1M, "readings_1m"))
+    others = pa.schema([("ts", pa.timestamp("us", tz="UTC")), ("unset_clock", pa.int64())])
+    assert not has_marks(columns_of(others, "t"))
+
+
+def test_old_partial_rows_are_taken_out(here: lake.Lake, clock: ManualClock) -> None:
+    """By their key; what stays is folded."""
+    rows = readings(300, step_us=60_000_000)
+    here.commit({"readings_1m": partials_from(rows)})
+    clock.advance(4 * 3600)
+    upkeep = here._commits.maintenance({"readings_1m": 3600})
+    keep(upkeep)
+    left = here.query("SELECT min(minute) AS low, count(*) AS n FROM readings_1m").arrow().to_pylist()
+    assert upkeep.report.rows_expired + left[0]["n"] == 300
+    assert left[0]["low"] is None or left[0]["low"].timestamp() * 1e6 >= clock.time_us() - HOUR_US
+
+
+def test_deleted_is_what_nobody_needs_after_an_hour(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
+    """Merged files, superseded states and orphans, also when nothing is written any more; then nothing is done."""
+    here._commits.prepare({"readings": readings(4)})
+    origin = 0
+    for seq in range(1, FILES_MIN + 1):
+        link = Link(
+            job="j", partition=0, origin_transaction=origin, offset=seq, topic_id="", last_record_crc=None,
+            state=b"x" * 20_000,
+        )  # fmt: skip
+        origin = here._commits.write({"readings": readings(4, seq=seq)}, [link])
+    upkeep = here._commits.maintenance()
+    keep(upkeep)
+    files = lambda: len(list((tmp_path / "lake/tables/readings").glob("*.parquet")))  # noqa: E731
+    states = lambda: len(list((tmp_path / "lake/states").glob("*")))  # noqa: E731
+    assert (files(), states()) == (FILES_MIN + 2, 1)
+    clock.advance(1800)
+    assert keep(upkeep) == []
+    clock.advance(1801)
+    assert keep(upkeep) != []
+    clock.advance(61)
+    keep(upkeep)
+    assert (files(), states()) == (1, 1)
+    assert (upkeep.report.files_deleted, upkeep.report.orphans_deleted) == (2 * FILES_MIN - 1, 1)
+    assert here._commits.chain("j", 0).state == b"x" * 20_000
+    assert here.snapshot().rows("readings") == 4 * FILES_MIN
+    clock.advance(7200)
+    assert keep(upkeep) == []
+
+
+def test_removed_files_go_after_a_clock_was_wrong(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
+    """A year ahead, for one transaction: what is removed later is kept for an hour all the same, and then goes."""
+    here.close()
+    wrong = lake.open(here.location, clock=ManualClock(AT_US + 365 * 24 * HOUR_US))
+    wrong.commit({"others": pa.table({"a": [1]})})
+    wrong.close()
+    fill(here, FILES_MIN)
+    upkeep = here._commits.maintenance()
+    keep(upkeep)
+    files = lambda: len(list((tmp_path / "lake/tables/readings").glob("*.parquet")))  # noqa: E731
+    assert files() == FILES_MIN + 1
+    clock.advance(3500)
+    keep(upkeep)
+    assert files() == FILES_MIN + 1
+    clock.advance(161)
+    keep(upkeep)
+    clock.advance(61)
+    keep(upkeep)
+    assert files() == 1
+    assert here.snapshot().rows("readings") == 4 * FILES_MIN
+
+
+def test_an_orphan_in_an_idle_lake_goes(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
+    """At most a quarter of an hour after the time for which it is kept, though nobody writes; that takes one empty
+    transaction and one abort, and an idle lake without orphans is left alone.
+    """
+    here.commit({"t": pa.table({"a": [1]})})
+    upkeep = here._commits.maintenance()
+    keep(upkeep)
+    clock.advance(3600)
+    keep(upkeep)
+    before = len(here._commits.records())
+    here._commits.prepare({"t": pa.table({"a": [2]})})
+    (orphan,) = set((tmp_path / "lake/tables/t").glob("*.parquet")) - {Path(here.snapshot().files("t")[0])}
+    gone_s, seconds = 0, 0
+    while seconds < 4 * 3600:
+        clock.advance(60)
+        seconds += 60
+        keep(upkeep)
+        gone_s = gone_s or (0 if orphan.exists() else seconds)
+    assert 3600 < gone_s <= 3600 + 900
+    kinds = [type(record.body).__name__ for record, _ in here._commits.records()[before:]]
+    assert kinds == ["Decision", "Publication", "Abort"]
+
+
+def test_a_chain_that_moves_on_while_it_is_read(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its old state is deleted between the two looks: the new one is read."""
+
+    def commit(origin: int, state: bytes) -> int:
+        link = Link(
+            job="j", partition=0, origin_transaction=origin, offset=1, topic_id="", last_record_crc=None, state=state
+        )
+        return here._commits.write({}, [link])
+
+    first = commit(0, b"1" * 20_000)
+    read = DirectoryStorage.read
+
+    def slow(self: DirectoryStorage, path: str) -> bytes | None:
+        if path.startswith("states/"):
+            monkeypatch.setattr(DirectoryStorage, "read", read)
+            commit(first, b"2" * 20_000)
+            assert "deleted 1 files" in (here._commits.maintenance().step() or "")
+        return read(self, path)
+
+    monkeypatch.setattr(DirectoryStorage, "read", slow)
+    assert here._commits.chain("j", 0).state == b"2" * 20_000
+
+
+def test_temporary_files_older_than_a_day_go(here: lake.Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Of `create`, of deltalake's commits and checkpoints, of queries that were killed; younger ones stay."""
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    two_days_ago = time.time() - 2 * 86_400
+    for folder in ("edgewater-query-old", "edgewater-query-new"):
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "spill").touch()
+    staged = tmp_path / "lake/transactions/staging"
+    for name in ("old", "new"):
+        (staged / name).touch()
+    here.commit({"t": pa.table({"a": [1]})})
+    log = tmp_path / "lake/tables/t/_delta_log"
+    whole = sorted(log.iterdir())
+    half = ["00000000000000000007.json#1", "00000000000000000007.checkpoint.parquet#12", "_last_checkpoint#1", "_x.tmp"]
+    for name in (*half, "00000000000000000008.json#1"):
+        (log / name).touch()
+    (tmp_path / "lake/tables/somebody's").touch()
+    old = [staged / "old", tmp_path / "edgewater-query-old", *whole, *(log / name for name in half)]
+    for path in old:
+        os.utime(path, (two_days_ago, two_days_ago))
+    assert keep(here._commits.maintenance()) == ["deleted 0 files that nothing needs, 0 orphans, 6 temporary files"]
+    assert [path.name for path in staged.iterdir()] == ["new"]
+    assert sorted(log.iterdir()) == [*whole, log / "00000000000000000008.json#1"]
+    assert [path.name for path in tmp_path.glob("edgewater-query-*")] == ["edgewater-query-new"]
+
+
+# Pace and thread
+
+
+def test_rests_are_in_proportion_to_work() -> None:
+    """Four times the work at a share of 0.2; a long rest in pieces."""
+    clock, rests = ManualClock(), []
+    pace = Pace(0.2, clock, rests.append)
+    clock.advance(100)
+    pace.begin()
+    clock.advance(1)
+    pace.rest()
+    clock.advance(5)
+    pace.rest()
+    pace.rest()
+    assert rests == [pytest.approx(4.0), REST_S_MAX, pytest.approx(20.0 - REST_S_MAX)]
+
+
+def test_bytes_are_rested_for_too() -> None:
+    """In addition to the share of time, in pieces; without that budget, or without bytes, for nothing."""
+    clock, rests = ManualClock(), []
+    pace = Pace(1.0, clock, rests.append, bytes_per_s=1000.0)
+    free = Pace(1.0, clock, rests.append)
+    for total in (500, 500, 20_500):
+        pace.moved(total)
+        pace.rest()
+        free.moved(total)
+        free.rest()
+    pace.rest()
+    assert rests == [0.5, 0.0, 0.0, 0.0, REST_S_MAX, 0.0, 20.0 - REST_S_MAX]
+
+
+def test_bytes_of_merges_are_counted(here: lake.Lake) -> None:
+    """Those of the files that go, and of the file that comes."""
+    fill(here, FILES_MIN)
+    old = sum(os.path.getsize(file) for file in here.snapshot().files("readings"))
+    upkeep = here._commits.maintenance()
+    upkeep.step()
+    (new,) = here.snapshot().files("readings")
+    assert upkeep.report.bytes_moved == old + os.path.getsize(new)
+
+
+class Scripted:
+    """Steps that end as told."""
+
+    def __init__(self, *ends: str | Exception | None) -> None:
+        self.report = Report()
+        self.ends = list(ends)
+        self.emptied = threading.Event()
+
+    def step(self, rest: Callable[[], None]) -> str | None:
+        """The next end."""
+        rest()
+        if not self.ends:
+            self.emptied.set()
+            return None
+        end = self.ends.pop(0)
+        if isinstance(end, Exception):
+            raise end
+        return end
+
+
+def thread(steps: Scripted, monkeypatch: pytest.MonkeyPatch) -> tuple[UpkeepThread, list[str]]:
+    """A thread that waits little."""
+    monkeypatch.setattr("stream_jobs.worker.maintenance_thread._IDLE_S", 0.001)
+    alarms: list[str] = []
+    return UpkeepThread(lambda: steps, 1.0, ManualClock(), alarms.append), alarms
+
+
+def test_the_thread_goes_on_after_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It counts it and pauses; landing hears nothing of it."""
+    steps = Scripted("did a", RetryError("no space left"), "did b")
+    worker, alarms = thread(steps, monkeypatch)
+    assert worker.fields() == {}
+    worker.start()
+    assert steps.emptied.wait(DEADLINE_S)
+    worker.close()
+    assert (worker.fields()["errors"], worker.fields()["last_error"]) == (1, "no space left")
+    assert alarms == []
+    assert not worker._thread.is_alive()
+
+
+def test_pauses_grow_from_error_to_error_and_no_further(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What works begins them anew: errors of a month do not add up."""
+    pauses: list[int] = []
+
+    class Counting:
+        def __init__(self, *_: float) -> None:
+            self.errors = 0
+
+        def next_s(self) -> float:
+            self.errors += 1
+            pauses.append(self.errors)
+            return 0.0
+
+        def reset(self) -> None:
+            self.errors = 0
+
+    monkeypatch.setattr("stream_jobs.worker.maintenance_thread.Backoff", Counting)
+    steps = Scripted(RetryError("a"), RetryError("b"), "did c", RetryError("d"))
+    worker, _ = thread(steps, monkeypatch)
+    worker.start()
+    assert steps.emptied.wait(DEADLINE_S)
+    worker.close()
+    assert pauses == [1, 2, 1]
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+def test_what_nobody_foresaw_is_an_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Maintenance ends, with the reason."""
+    worker, alarms = thread(Scripted(ValueError("odd")), monkeypatch)
+    worker.start()
+    until(lambda: not worker._thread.is_alive())
+    assert len(alarms) == 1
+    assert "ValueError: odd" in alarms[0]
+    worker.close()
+
+
+def test_the_policy_is_bounded() -> None:
+    """Files of 128 MiB, a quarter of a GiB of memory."""
+    assert (Policy().file_bytes, Policy().memory_bytes) == (128 << 20, 256 << 20)

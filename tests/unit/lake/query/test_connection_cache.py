@@ -1,0 +1,217 @@
+"""What queries leave for the next one: DuckDB and lists of files, never an older answer."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import duckdb
+import pyarrow.fs
+import pytest
+
+import lake
+from edgewater.errors import RejectError
+from lake.query import connection_cache
+from lake.query.engine import Limits, Relation, run, run_own
+from lake.tables.delta import files_at
+from tests.kit.lake_rows import readings
+
+_COUNT = "SELECT count(*) FROM readings"
+
+
+@pytest.fixture
+def here(tmp_path: Path) -> Iterator[lake.Lake]:
+    """A lake of 10 readings, before anything is kept."""
+    connection_cache.close_kept()
+    with lake.open(tmp_path / "lake", create=True) as opened:
+        opened.commit({"readings": readings(10)})
+        yield opened
+    connection_cache.close_kept()
+
+
+@pytest.fixture
+def made(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """An entry for each DuckDB that is made, and one for each Delta log that is read for its files."""
+    found, connect = [], duckdb.connect
+
+    def connecting(name: str) -> duckdb.DuckDBPyConnection:
+        found.append("duckdb")
+        return connect(name)
+
+    def listing(*arguments: object) -> object:
+        found.append("files")
+        return files_at(*arguments)  # type: ignore[arg-type]
+
+    monkeypatch.setattr("duckdb.connect", connecting)
+    monkeypatch.setattr("lake.tables.delta.files_at", listing)
+    return found
+
+
+def _count(source: lake.Lake | lake.Snapshot) -> object:
+    return source.query(_COUNT).arrow().column(0)[0].as_py()
+
+
+def test_queries_over_the_same_share_what_is_made(here: lake.Lake, made: list[str]) -> None:
+    """Other tables, limits or rows are not the same."""
+    assert [_count(here) for _ in range(3)] == [10] * 3
+    assert here.query("SELECT max(value) FROM readings WHERE device = ?", ["pi4"]).arrow().num_rows == 1
+    assert made == ["duckdb"]
+    here.query(_COUNT, memory_bytes=200_000_000)
+    here.query("SELECT 1")
+    assert made == ["duckdb"] * 3
+    here.commit({"readings": readings(5, seq=2)})
+    assert [_count(here) for _ in range(3)] == [15] * 3
+    assert made == ["duckdb"] * 4
+
+
+@pytest.mark.slow
+def test_a_commit_of_another_process_is_seen_at_once(here: lake.Lake) -> None:
+    """Whoever makes it; a pinned snapshot stays as it is, between newer ones too."""
+    pinned = here.snapshot()
+    for seq in range(2, 4):
+        before = _count(here)
+        code = (
+            "import sys, lake; from tests.kit.lake_rows import readings\n"
+            "with lake.open(sys.argv[1]) as here: here.commit({'readings': readings(10, seq=int(sys.argv[2]))})"
+        )
+        here.close()
+        subprocess.run([sys.executable, "-c", code, here.location, str(seq)], check=True)
+        assert (before, _count(here), _count(pinned), _count(here)) == (10 * seq - 10, 10 * seq, 10, 10 * seq)
+    assert _count(here.snapshot(pinned.transaction)) == 10
+
+
+def test_a_table_that_is_compacted_is_read_from_its_new_files(here: lake.Lake) -> None:
+    """The same rows, in other files, under a later version."""
+    for seq in range(2, 12):
+        here.commit({"readings": readings(10, seq=seq)})
+    assert _count(here) == 110
+    with here.transaction() as change:
+        change.delete("readings", where="seq < 6")
+    assert _count(here) == 60
+
+
+def test_a_query_tells_nothing_of_the_one_before(here: lake.Lake) -> None:
+    """Settings, the seed of random numbers, what is registered."""
+    settings = "SELECT * FROM duckdb_settings() ORDER BY ALL"
+    first, second = (here.query(settings).arrow() for _ in range(2))
+    assert first.equals(second)
+    assert {here.query("SELECT now()::VARCHAR AS t").arrow()["t"][0].as_py()[-3:] for _ in range(2)} == {"+00"}
+    seeded = "SELECT setseed(0.5), count(*) FROM readings"
+    numbers = []
+    for _ in range(2):
+        here.query(seeded)
+        numbers.append(here.query("SELECT random() AS n, count(*) FROM readings").arrow()["n"][0].as_py())
+    assert numbers[0] != numbers[1]
+    secret = first
+    for _ in range(2):
+        with pytest.raises(RejectError, match="no table secret"):
+            here.query("SELECT * FROM secret")
+    assert secret.num_rows
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT * FROM truncate_duckdb_logs()",
+        "SELECT * FROM query('SELECT 1')",
+        "SELECT * FROM duckdb_external_resources()",
+        "SELECT error('no') FROM readings",
+    ],
+)
+def test_what_might_leave_something_is_not_followed(here: lake.Lake, made: list[str], sql: str) -> None:
+    """Neither functions that change DuckDB, nor a query that failed."""
+    for _ in range(2):
+        try:
+            here.query(sql)
+        except RejectError:
+            assert "error" in sql
+    assert made.count("duckdb") == 2
+
+
+def test_an_answer_that_nobody_reads_to_its_end_is_not_followed(here: lake.Lake, made: list[str]) -> None:
+    """What is left of it may still run."""
+    for _ in range(2):
+        with here.snapshot().stream("SELECT * FROM range(10_000_000)") as answer:
+            next(iter(answer))
+    assert made == ["duckdb"] * 2
+
+
+@pytest.mark.slow
+def test_queries_at_once_have_their_own(here: lake.Lake) -> None:
+    """Each its DuckDB with all memory it may have; some are kept."""
+    with ThreadPoolExecutor(8) as threads:
+        assert {*threads.map(lambda _: _count(here), range(40))} == {10}
+    assert 0 < len(connection_cache._kept) <= connection_cache.KEPT_MAX
+
+
+def test_a_folder_is_there_no_longer_than_its_query(
+    here: lake.Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """And where it cannot be made again, DuckDB is."""
+    place = tmp_path / "tmp"
+    place.mkdir()
+    monkeypatch.setattr("tempfile.tempdir", str(place))
+    assert [_count(here), _count(here)] == [10, 10]
+    assert os.listdir(place) == []
+    taken = connection_cache._kept[0].spill
+    taken.mkdir()
+    assert _count(here) == 10
+    assert os.listdir(place) == [taken.name]
+
+
+def test_a_forked_process_has_none(here: lake.Lake) -> None:
+    """It has not the threads either, and would wait for them when it ends."""
+    assert _count(here) == 10
+    assert connection_cache._kept
+    child = os.fork()
+    if child == 0:
+        os._exit(len(connection_cache._kept))
+    assert os.waitpid(child, 0)[1] == 0
+    assert _count(here) == 10
+
+
+def test_own_questions_share_one_duckdb_from_commit_to_commit(here: lake.Lake, made: list[str]) -> None:
+    """Of several threads, too; people's have theirs, which opens no other file."""
+
+    def count(device: str = "pi4") -> int:
+        relation = here.snapshot().relation("readings")
+        sql = "SELECT count(*) AS n FROM readings WHERE device = ?"
+        return int(run_own(relation, sql, [device], Limits(9, 100_000_000)).dicts()[0]["n"])
+
+    for seq in range(2, 5):
+        assert count() == 10 * seq - 10
+        here.commit({"readings": readings(10, seq=seq)})
+    with ThreadPoolExecutor(8) as threads:
+        assert {*threads.map(lambda _: count(), range(20))} == {40}
+    assert count("pi4' OR true --") == 0
+    assert made.count("duckdb") == 1
+    with pytest.raises(RejectError, match="reads the lake's tables and nothing else"):
+        here.query("FROM read_text('/etc/hostname')")
+
+
+def test_files_in_a_store_are_read_by_one_duckdb(here: lake.Lake, made: list[str]) -> None:
+    """Others after each commit, and no query has those of another."""
+    relations = []
+    for seq in range(2, 4):
+        snapshot = here.snapshot()
+        files = [f"s3://{file}" for file in snapshot.files("readings")]
+        columns = snapshot.columns("readings")
+        relations.append(Relation("readings", columns, files, filesystem=pyarrow.fs.LocalFileSystem()))
+        here.commit({"readings": readings(10, seq=seq)})
+    for relation, rows in ((relations[0], 10), (relations[1], 20), (relations[0], 10)):
+        assert run([relation], _COUNT, keep=True).arrow().column(0)[0].as_py() == rows
+    assert made.count("duckdb") == 1
+
+
+def test_a_table_that_is_not_named_has_its_columns(here: lake.Lake) -> None:
+    """Of the same types, though nobody may read it."""
+    columns = "SELECT column_name, data_type FROM information_schema.columns WHERE table_name = "
+    named, unnamed = (here.query(columns + name).arrow() for name in ("'readings_1m'", "'readings_' || '1m'"))
+    assert named.num_rows == 20
+    assert named.equals(unnamed)
+    with pytest.raises(RejectError, match="no table nothing"):
+        here.query("FROM nothing")

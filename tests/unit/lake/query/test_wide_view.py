@@ -1,0 +1,155 @@
+"""The view `wide`: readings with a column for each name."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import duckdb
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+import lake
+from edgewater.errors import LimitError, RejectError
+from edgewater.protocol.names import EPOCH_MAX
+from lake.query import distinct_values
+from lake.query.wide_view import wide_columns, wide_sql
+from lake.tables.schema import READINGS, READINGS_TEXT
+
+START = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+def rows(schema: pa.Schema, *given: tuple[str, int, str, Any]) -> pa.Table:
+    """Rows of (device, second, name, value), in the order in which they were measured."""
+    made = [
+        {"device": device, "ts": START + timedelta(seconds=second), "name": name, "value": value, "epoch": 1, "seq": at}
+        for at, (device, second, name, value) in enumerate(given)
+    ]
+    return pa.Table.from_pylist([{**row, "row": 0} for row in made], schema=schema)
+
+
+def snapshot_of(directory: Path, **tables: pa.Table) -> lake.Snapshot:
+    """A lake with these tables."""
+    here = lake.open(directory, create=True)
+    here._commits.write(tables, [])
+    found = here.snapshot()
+    here.close()
+    return found
+
+
+@pytest.fixture(scope="module")
+def snapshot(tmp_path_factory: pytest.TempPathFactory) -> lake.Snapshot:
+    """Two devices; a name that is a column already, one that is spelled twice, and one that is number and text."""
+    numbers = rows(
+        READINGS,
+        ("a", 0, "temp", 1.0), ("a", 0, "temp", 2.0), ("a", 0, "state", 1.0), ("a", 1, "temp", 3.0),
+        ("b", 0, "ts", 4.0), ("b", 0, "Temp", 5.0), ("b", 0, "it's\0\"odd\"", 6.0),
+    )  # fmt: skip
+    texts = rows(READINGS_TEXT, ("a", 1, "state", "idle"), ("a", 2, "mode", "eco"))
+    return snapshot_of(tmp_path_factory.mktemp("lake"), readings=numbers, readings_text=texts)
+
+
+def test_a_row_for_each_device_and_time(snapshot: lake.Snapshot) -> None:
+    """Texts too; of a name that was given twice at one time the later value."""
+    found = snapshot.query(
+        "SELECT ts, temp_2 AS temp, state, state_text, mode FROM wide WHERE device = 'a' ORDER BY ts"
+    )
+    assert [[*row.values()][1:] for row in found.dicts()] == [
+        [2.0, 1.0, None, None], [3.0, None, "idle", None], [None, None, None, "eco"],
+    ]  # fmt: skip
+
+
+def test_names_that_are_columns_already(snapshot: lake.Snapshot) -> None:
+    """SQL does not tell upper and lower case apart: who comes second gets a number."""
+    found = snapshot.query("FROM wide WHERE device = 'b'")
+    assert found.columns == ["device", "ts", "Temp", 'it\'s"odd"', "mode", "state", "state_text", "temp_2", "ts_2"]
+    (row,) = found.dicts()
+    assert (row["Temp"], row["ts_2"], row['it\'s"odd"'], row["temp_2"]) == (5.0, 4.0, 6.0, None)
+
+
+def test_a_number_that_is_a_name_too() -> None:
+    """No two columns have one name."""
+    found = wide_columns(["Temp", "temp", "temp_2", "device", "state", "state_text"], ["state"])
+    names = [column.name.lower() for column in found]
+    assert len({*names, "device", "ts"}) == len(names) + 2
+    assert {column.reading: column.name for column in found}["temp_2"] == "temp_2"
+
+
+def test_more_names_than_a_view_can_have(snapshot: lake.Snapshot) -> None:
+    """Says how many there are, and how to do without."""
+    with pytest.raises(LimitError, match=r"1001 exceeds its limit of 1000; .*WHERE name IN"):
+        wide_columns([f"n{number}" for number in range(1001)], [])
+
+
+def test_without_readings(tmp_path: Path) -> None:
+    """There are the two columns that there always are."""
+    assert snapshot_of(tmp_path, readings=READINGS.empty_table()).query("FROM wide").columns == ["device", "ts"]
+
+
+def test_a_table_of_that_name_hides_it(tmp_path: Path) -> None:
+    """Whoever has one already keeps it."""
+    mine = pa.table({"x": [5]})
+    assert snapshot_of(tmp_path, wide=mine).query("FROM wide").dicts() == [{"x": 5}]
+
+
+@pytest.mark.parametrize("sql", ["SELECT mode, TEMP FROM readings", "SELECT r.temp FROM readings r"])
+def test_a_name_that_is_taken_for_a_column(snapshot: lake.Snapshot, sql: str) -> None:
+    """Everybody's first query: the error says what to write."""
+    sql = sql.replace("mode, ", "")
+    with pytest.raises(
+        RejectError, match=r"no column \w+, but readings of that name: write FROM wide, or WHERE name = "
+    ):
+        snapshot.query(sql)
+
+
+def test_names_are_looked_up_when_they_are_needed(snapshot: lake.Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only for `wide`, and once a file."""
+    read: list[str] = []
+    real = distinct_values._read_values
+    monkeypatch.setattr(distinct_values, "_cache", {})
+    monkeypatch.setattr(distinct_values, "_read_values", lambda file, *rest: read.append(file) or real(file, *rest))
+    snapshot.query("SELECT count(*) AS widest FROM readings")
+    assert read == []
+    for _ in range(2):
+        snapshot.query("SELECT count(*) FROM Wide")
+    assert len(read) == 2
+
+
+@pytest.mark.parametrize("dictionary", [True, False])
+@pytest.mark.parametrize("count", [3, 20_000])
+def test_names_of_any_file(tmp_path: Path, dictionary: bool, count: int) -> None:
+    """All of them, also where the writer made no dictionary, or gave it up."""
+    names = [f"{'x' * 60}{number}" for number in range(count)]
+    path = str(tmp_path / "some.parquet")
+    table = pa.table({"name": [*names, None] * 2})
+    pq.write_table(table, path, use_dictionary=dictionary, row_group_size=count + 1)
+    assert distinct_values.distinct_values([path], None) == sorted(names)
+
+
+def test_a_filter_reaches_the_files() -> None:
+    """Device and time choose rows where they are read, in both tables, and not after they were grouped."""
+    with duckdb.connect() as connection:
+        for table, schema in (("readings", READINGS), ("readings_text", READINGS_TEXT)):
+            connection.register("rows", rows(schema, ("a", 0, "x", None), ("z", 9, "x", None)))
+            connection.execute(f"CREATE TABLE {table} AS FROM rows")
+        view = wide_sql(wide_columns(["temp"], ["mode"]))
+        found = connection.execute(f"EXPLAIN SELECT temp FROM ({view}) WHERE device = 'm'").fetchall()
+    assert found[0][1].count("Filters: device = 'm'") == 2
+
+
+def test_the_later_of_two_values() -> None:
+    """By epoch, then batch, then row, up to the largest epoch."""
+    places = [(EPOCH_MAX, 1, 0), (EPOCH_MAX - 1, 9, 7), (EPOCH_MAX, 2, 1), (EPOCH_MAX, 2, 0), (1, 1 << 40, 65_535)]
+    row = {"device": "a", "ts": START, "name": "x"}
+    given = [
+        row | {"epoch": epoch, "seq": seq, "row": at, "value": float(place)}
+        for place, (epoch, seq, at) in enumerate(places)
+    ]
+    with duckdb.connect() as connection:
+        for count, value in ((5, 2.0), (2, 0.0), (1, 0.0)):
+            connection.register("readings", pa.Table.from_pylist(given[:count], schema=READINGS))
+            assert connection.execute(wide_sql(wide_columns(["x"], []))).fetchall()[0][2] == value
+        connection.register("readings", pa.Table.from_pylist(given[3:], schema=READINGS))
+        assert connection.execute(wide_sql(wide_columns(["x"], []))).fetchall()[0][2] == 3.0

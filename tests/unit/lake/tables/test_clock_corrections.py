@@ -1,0 +1,51 @@
+"""What people who query see of clocks that were not set: the SQL of docs/query.md, run on such rows."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+import lake
+from lake.tables.aggregate import partials_from
+from lake.tables.schema import CLOCK_CORRECTIONS
+from tests.kit.lake_rows import START_US, readings
+from tests.kit.pages import blocks_of
+
+DAY_US = 86_400_000_000
+PAGE = Path(__file__).parents[4] / "docs" / "query.md"
+
+
+def _marked(seq: int, mark: str) -> pa.Table:
+    """Two rows a day too early, with a mark."""
+    rows = readings(2, seq=seq)
+    early = pc.subtract(rows["ts"], pa.scalar(DAY_US, pa.duration("us")))
+    marks = pa.array([mark] * 2, pa.string())
+    return rows.set_column(0, "ts", early).set_column(rows.num_columns - 1, "unset_clock", marks)
+
+
+def test_the_documented_sql(tmp_path: Path) -> None:
+    """Marked rows are left out, are corrected where that is known, and lie within bounds; no minute counts them."""
+    known, corrected, unsure = readings(2), _marked(2, "b1/7"), _marked(3, "b2/7")
+    correction = {"ts": START_US, "clock": "b1/7", "shift_us": DAY_US, "device": "pi4"}
+    with lake.open(tmp_path / "lake", create=True) as here:
+        for rows in (known, corrected, unsure):
+            here.commit({"readings": rows, "readings_1m": partials_from(rows)})
+        names = CLOCK_CORRECTIONS.names
+        row = pa.table({name: pa.array([correction.get(name)], CLOCK_CORRECTIONS.field(name).type) for name in names})
+        here.commit({"clock_corrections": row})
+
+        def ask(sql: str) -> list[dict[str, Any]]:
+            found: list[dict[str, Any]] = here.query(sql).arrow().to_pylist()
+            return found
+
+        without, joined, bounds = (block.text for block in blocks_of(PAGE.read_text("utf-8")) if block.info == "sql")
+        assert len(ask(without)) == 2
+        right = [row["ts"] for row in ask("SELECT ts FROM readings WHERE seq = 1 ORDER BY ts")]
+        found = ask(f"SELECT seq, ts, unsure FROM ({joined}) ORDER BY seq, ts")
+        assert [(row["seq"], row["unsure"]) for row in found] == [(n, n == 3) for n in (1, 1, 2, 2, 3, 3)]
+        assert [row["ts"] for row in found if row["seq"] == 2] == right
+        assert {(row["not_before"], row["not_after"]) for row in ask(bounds)} == {(right[-1], right[0])}
+        assert ask('SELECT sum("count") AS n FROM readings_1m') == [{"n": 2}]

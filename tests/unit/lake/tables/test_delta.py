@@ -1,0 +1,215 @@
+"""A table's Delta log after a power loss: what was not synced is removed as far as needed, and applied again."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable
+
+from edgewater.errors import RetryError
+from lake.stores.storage import DirectoryStorage
+from lake.tables.delta import DeltaLog, files_at
+from lake.tables.schema import columns_of
+from lake.transaction_log.records import Change, File, RemovedFile
+
+FOLDER = "tables/t"
+COLUMNS = columns_of(pa.schema([("a", pa.int64())]), "t")
+CHANGES = {number: Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),)) for number in (1, 2, 3, 4)}
+
+
+def _log(storage: DirectoryStorage, published: int) -> DeltaLog:
+    opened = DeltaLog(storage, FOLDER, "id", 3600)
+    opened.start_from(published)
+    return opened
+
+
+@pytest.fixture
+def storage(tmp_path: Path) -> DirectoryStorage:
+    """A lake whose table has versions 0 (made), 1, 2, 3 and 4."""
+    made = DirectoryStorage(tmp_path)
+    made.make_folders()
+    log = _log(made, -1)
+    for number, change in CHANGES.items():
+        assert log.commit(COLUMNS, {number: change}, number, 0) == number
+    return made
+
+
+def _path(storage: DirectoryStorage, version: int) -> Path:
+    return Path(storage.location(f"{FOLDER}/_delta_log/{version:020d}.json"))
+
+
+def _versions(storage: DirectoryStorage) -> list[int]:
+    return sorted(int(name[:20]) for name in storage.list(f"{FOLDER}/_delta_log") if name[:20].isdecimal())
+
+
+@pytest.mark.parametrize("torn", [b"", b'{"commitInfo":', None])
+@pytest.mark.parametrize("version", [0, 2, 3, 4])
+def test_what_power_loss_has_left_is_applied_again(storage: DirectoryStorage, version: int, torn: bytes | None) -> None:
+    """A version cut short or missing, whole ones after it: everything from there on goes, and comes back once."""
+    path = _path(storage, version)
+    path.unlink() if torn is None else path.write_bytes(torn)
+    log = _log(storage, version - 1)
+    assert _versions(storage) == list(range(version))
+    assert log.commit(COLUMNS, CHANGES, 4, 0) == max(1, version)
+    found = files_at(storage, FOLDER, max(1, version))["path"].to_pylist()
+    assert sorted(found) == ["f1", "f2", "f3", "f4"]
+
+
+def test_what_is_whole_stays(storage: DirectoryStorage) -> None:
+    """Commits that were not published yet are found and not made again."""
+    log = _log(storage, 2)
+    assert log.commit(COLUMNS, CHANGES, 4, 0) == 4
+    assert _versions(storage) == [0, 1, 2, 3, 4]
+
+
+def test_only_one_process_removes(storage: DirectoryStorage) -> None:
+    """One that finds another at it tries again later; one that comes after it finds nothing to do."""
+    _path(storage, 3).write_bytes(b"")
+    slow = DeltaLog(storage, FOLDER, "id", 3600)
+    with storage.alone(f"{FOLDER}/_delta_log"), pytest.raises(RetryError, match="another process mends"):
+        slow.start_from(2)
+    assert _versions(storage) == [0, 1, 2, 3, 4]
+    quick = _log(storage, 2)
+    assert quick.commit(COLUMNS, CHANGES, 4, 0) == 3
+    slow.start_from(2)
+    assert slow.commit(COLUMNS, CHANGES, 4, 0) == 3
+    assert sorted(files_at(storage, FOLDER, 3)["path"].to_pylist()) == ["f1", "f2", "f3", "f4"]
+
+
+def _never(*arguments: object, **options: object) -> None:
+    raise AssertionError("deltalake is asked")
+
+
+def test_the_version_after_a_known_one_is_written_without_deltalake(
+    storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Once it has looked, as long as what it wrote is what was published; deltalake reads what it has written."""
+    log = _log(storage, 4)
+    assert log.commit(COLUMNS, CHANGES, 4, 0) == 4
+    gone = Change(
+        adds=(File("é", 7, {"numRecords": 1, "minValues": {"a": 1}, "maxValues": {"a": 1}}),),
+        removes=(RemovedFile("f2", 1),),
+        data_change=False,
+    )
+    with monkeypatch.context() as without:
+        without.setattr("lake.tables.delta.DeltaTable", _never)
+        for number in (5, 6):
+            log.start_from(number - 1)
+            assert log.follows(COLUMNS)
+            change = gone if number == 6 else Change(adds=(File("f5", 1, {"numRecords": 1}),))
+            assert log.commit(COLUMNS, {**CHANGES, number: change}, number, 1_790_000_000_000) == number
+    assert _path(storage, 5).read_bytes().count(b'"add":') == 1, "what the table has is not added again"
+    table = DeltaTable(storage.location(FOLDER))
+    assert (table.version(), table.transaction_version("edgewater/id")) == (6, 6)
+    files = {row["path"]: row for row in pa.table(table.get_add_actions(flatten=True)).to_pylist()}
+    assert sorted(files) == ["f1", "f3", "f4", "f5", "é"]
+    assert (files["é"]["size_bytes"], files["é"]["num_records"], files["é"]["min.a"]) == (7, 1, 1)
+    assert _path(storage, 6).read_bytes().count(b'"dataChange":false') == 2
+    assert _log(storage, 3).commit(COLUMNS, CHANGES, 4, 0) == 6, "what is whole stays"
+
+
+@pytest.mark.parametrize(("is_new", "word"), [(True, b"true"), (False, b"false")])
+def test_who_streams_changes_sees_what_is_new_and_nothing_that_only_moved(
+    storage: DirectoryStorage, is_new: bool, word: bytes
+) -> None:
+    """Added and removed alike; here deltalake writes the version."""
+    change = Change(adds=(File("f5", 1, {"numRecords": 1}),), removes=(RemovedFile("f2", 1),), data_change=is_new)
+    assert _log(storage, 4).commit(COLUMNS, {5: change}, 5, 0) == 5
+    assert _path(storage, 5).read_bytes().count(b'"dataChange":' + word) == 2
+
+
+def test_a_version_that_somebody_else_has_written_is_not_taken_for_ones_own(storage: DirectoryStorage) -> None:
+    """The name exists: deltalake looks what is in it, and what is missing follows."""
+    log, other = _log(storage, 4), _log(storage, 4)
+    assert log.commit(COLUMNS, CHANGES, 4, 0) == other.commit(COLUMNS, CHANGES, 4, 0) == 4
+    more = {number: Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),)) for number in (5, 6)}
+    other.start_from(4)
+    assert other.commit(COLUMNS, {5: more[5]}, 5, 0) == 5
+    log.start_from(4)
+    assert log.follows(COLUMNS)
+    assert log.commit(COLUMNS, more, 6, 0) == 6
+    assert sorted(files_at(storage, FOLDER, 6)["path"].to_pylist()) == ["f1", "f2", "f3", "f4", "f5", "f6"]
+    assert DeltaTable(storage.location(FOLDER)).transaction_version("edgewater/id") == 6
+
+
+def test_a_name_that_was_cleaned_away_is_not_the_next_version(storage: DirectoryStorage) -> None:
+    """One that slept while others went on and cleaned the log: its next version's name is free, and long past."""
+    log, other = _log(storage, 4), _log(storage, 4)
+    assert log.commit(COLUMNS, CHANGES, 4, 0) == other.commit(COLUMNS, CHANGES, 4, 0) == 4
+    for number in (5, 6):
+        other.start_from(number - 1)
+        change = Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),))
+        assert other.commit(COLUMNS, {number: change}, number, 0) == number
+    DeltaTable(storage.location(FOLDER)).create_checkpoint()
+    for number in range(6):
+        _path(storage, number).unlink()
+    log.start_from(6)
+    assert not log.follows(COLUMNS)
+    assert log.commit(COLUMNS, {7: Change(adds=(File("f7", 1, {"numRecords": 1}),))}, 7, 0) == 7
+    assert not _path(storage, 5).exists()
+
+
+def test_a_table_with_a_feature_of_delta_is_left_to_deltalake(storage: DirectoryStorage) -> None:
+    """Its versions might need more than files."""
+    DeltaTable(storage.location(FOLDER)).alter.set_table_properties({"delta.appendOnly": "true"})
+    log = _log(storage, 4)
+    assert log.commit(COLUMNS, CHANGES, 4, 0) == 5
+    log.start_from(5)
+    assert not log.follows(COLUMNS)
+
+
+def _aged(storage: DirectoryStorage, age_s: int) -> None:
+    """Everything in the log was written so long ago."""
+    for path in Path(storage.location(f"{FOLDER}/_delta_log")).iterdir():
+        then_ns = path.stat().st_mtime_ns - age_s * 1_000_000_000
+        os.utime(path, ns=(then_ns, then_ns))
+
+
+def _go_on(log: DeltaLog, through: int) -> None:
+    """Commit one version after the other, each published, up to `through`."""
+    for number in range(log._published + 1, through + 1):
+        change = Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),))
+        assert log.commit(COLUMNS, {number: change}, number, 0) == number
+        log.start_from(number)
+        log.checkpoint_if_due()
+
+
+def test_a_version_is_kept_from_when_another_followed_it(
+    storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whoever pinned the newest of a quiet table reads it after the next commit, also when that makes a checkpoint; an
+    hour and ten minutes later it goes, with all before it."""
+    monkeypatch.setattr("lake.tables.delta.COMMITS_BETWEEN_CHECKPOINTS", 10)
+    log = _log(storage, 4)
+    _go_on(log, 19)
+    _aged(storage, 4200)
+    _go_on(log, 20)
+    assert _versions(storage)[0] == 10, "the checkpoint that version 19 is read from"
+    assert len(files_at(storage, FOLDER, 19)) == 19
+    _aged(storage, 4200)
+    _go_on(log, 30)
+    assert _versions(storage)[0] == 20
+    assert len(files_at(storage, FOLDER, 30)) == 30
+
+
+def test_a_log_that_others_cleaned_is_not_mended(storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One that slept since version 4 was published finds the next ones gone: that is no damage, and nothing is deleted.
+    Told what is published now, it goes on."""
+    monkeypatch.setattr("lake.tables.delta.COMMITS_BETWEEN_CHECKPOINTS", 10)
+    log = _log(storage, 4)
+    _go_on(log, 19)
+    _aged(storage, 4200)
+    _go_on(log, 30)
+    present = _versions(storage)
+    assert present[0] == 10
+    slept = DeltaLog(storage, FOLDER, "id", 3600)
+    with monkeypatch.context() as without:
+        without.setattr(storage, "alone", _never)
+        with pytest.raises(RetryError, match="others have gone on with tables/t"):
+            slept.start_from(4)
+    assert _versions(storage) == present
+    slept.start_from(30)
+    assert slept.commit(COLUMNS, {31: CHANGES[1]}, 31, 0) == 31

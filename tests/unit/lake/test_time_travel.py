@@ -1,0 +1,108 @@
+"""Which snapshot is meant: by number, by time, by how long ago; and what is said when there is none."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+import lake
+from edgewater.errors import RejectError
+from edgewater.system.clock import ManualClock
+from lake.time_travel import parsed_at, time_text
+
+NOW_US = 1_790_000_000_000_000
+NOW = datetime.fromtimestamp(NOW_US / 1e6, UTC)
+
+
+@pytest.mark.parametrize(
+    ("text", "meant"),
+    [
+        ("17", 17),
+        (" 17 ", 17),
+        ("10 minutes ago", NOW - timedelta(minutes=10)),
+        ("1 minute ago", NOW - timedelta(minutes=1)),
+        ("1.5 h ago", NOW - timedelta(minutes=90)),
+        ("90s AGO", NOW - timedelta(seconds=90)),
+        ("2 days ago", NOW - timedelta(days=2)),
+        ("2026-01-01T00:00Z", datetime(2026, 1, 1, tzinfo=UTC)),
+        ("2026-01-01 01:00+01:00", datetime(2026, 1, 1, tzinfo=UTC)),
+    ],
+)
+def test_what_a_text_means(text: str, meant: int | datetime) -> None:
+    """A transaction's number, or a time."""
+    assert parsed_at(text, NOW_US) == meant
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("yesterday", "is no transaction and no time; write a number, a time like 2026-01-01T00:00Z, or"),
+        ("-1", "is no transaction and no time"),
+        ("1.5", "is no transaction and no time"),
+        ("10 months ago", "is no transaction and no time"),
+        ("99999999999 days ago", "is no transaction and no time"),
+        ("999999999 days ago", "is too long ago"),
+        ("2026-01-01", "has no time zone; add one: 2026-01-01T00:00:00Z"),
+        ("", "is no transaction and no time"),
+    ],
+)
+def test_what_means_nothing(text: str, reason: str) -> None:
+    """The message says how it is written."""
+    with pytest.raises(RejectError, match=reason):
+        parsed_at(text, NOW_US)
+
+
+def test_a_time_is_written_in_utc() -> None:
+    """Also one that no calendar has."""
+    assert time_text(NOW_US + 1_500) == "2026-09-21 14:13:20.001Z"
+    assert time_text(2**62) == f"{2**62} us"
+
+
+def test_snapshots_at_a_time(tmp_path: Path) -> None:
+    """The last one published by then, of all tables at once; before, after and forgotten ones are told with what there
+    is.
+    """
+    clock = ManualClock(NOW_US)
+    here = lake.open(tmp_path, create=True, clock=clock)
+    with pytest.raises(
+        RejectError, match=r"there was no snapshot yet at 2026-09-21 14:13:20.000Z; nothing is published yet"
+    ):
+        here.snapshot("0 s ago")
+    numbers = []
+    for n in range(3):
+        clock.advance(60)
+        numbers.append(here.commit({"a": pa.table({"n": [n]}), "b": pa.table({"n": [n]})}))
+    clock.advance(60)
+    assert [len(here.snapshot(NOW + timedelta(seconds=at)).scan("b")) for at in (60, 119, 120, 180, 240)] == [
+        1,
+        1,
+        2,
+        3,
+        3,
+    ]
+    assert here.snapshot("90 s ago").transaction == numbers[1]
+    assert here.snapshot("2026-09-21T14:15:20Z").transaction == numbers[1]
+    assert here.snapshot(str(numbers[0])).transaction == here.snapshot(numbers[0]).transaction == numbers[0]
+    kept = (
+        rf"kept are those from transaction {numbers[0]} \(2026-09-21 14:14:20.000Z\) to {numbers[2]} \(2026-09-21 14:16"
+    )
+    with pytest.raises(RejectError, match=r"there was no snapshot yet at 2026-09-21 14:14:19.000Z; " + kept):
+        here.snapshot(NOW + timedelta(seconds=59))
+    with pytest.raises(
+        RejectError, match=r"2026-09-21 14:17:21.000Z is in the future, it is 2026-09-21 14:17:20.000Z; " + kept
+    ):
+        here.snapshot(NOW + timedelta(seconds=241))
+    with pytest.raises(RejectError, match="has no time zone"):
+        here.snapshot(datetime(2026, 9, 21))  # noqa: DTZ001 - that is the point
+    clock.advance(3600)
+    here.commit({"a": pa.table({"n": [3]})})
+    assert here.snapshot("1 minute ago").transaction == numbers[2]  # the newest one then, for an hour
+    assert len(here.snapshot("1 minute ago").scan("a")) == 3
+    kept = rf"kept are those from transaction {numbers[2]} "
+    with pytest.raises(RejectError, match=rf"not kept any more: those older than 3600 s are forgotten; {kept}"):
+        here.snapshot(NOW + timedelta(seconds=60))
+    with pytest.raises(RejectError, match=rf"not kept any more: those up to {numbers[1]} .*; {kept}"):
+        here.snapshot(numbers[0])

@@ -1,0 +1,115 @@
+"""Whoever holds the leader lease applies what others decide, and gives it back when nobody decides anything."""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+import lake
+from edgewater.errors import RetryError, StopError
+from edgewater.system.clock import SystemClock
+from lake import commits
+from lake.transaction_log import background_publisher
+from lake.transaction_log.background_publisher import NEAR, Watching
+from tests.kit.wait import DEADLINE_S, until
+
+
+@pytest.fixture
+def watched(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Handles watch, as in the product."""
+    monkeypatch.setattr(commits, "NEAR", NEAR)
+
+
+def _rows(number: int) -> dict[str, pa.Table]:
+    return {"t": pa.table({"n": [number]})}
+
+
+@pytest.mark.usefixtures("watched")
+def test_the_holder_applies_what_another_process_has_decided(tmp_path: Path) -> None:
+    """A user's transaction does not wait for the lease to run out."""
+    with lake.open(tmp_path, create=True) as holder, lake.open(tmp_path) as other:
+        holder.commit(_rows(1))
+        number = other._commits.commit(other._commits.prepare(_rows(2)))
+        until(lambda: other._commits.progress().published >= number)
+        assert holder._commits._coordinator.holds()
+        with other.transaction() as t:
+            t.append("t", pa.table({"n": [3]}))
+        assert not other._commits._coordinator.holds()
+        assert other.query("SELECT count(*) AS n FROM t").arrow()["n"].to_pylist() == [3]
+
+
+@pytest.mark.usefixtures("watched")
+def test_an_idle_holder_gives_the_lease_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its thread ends, another one takes the lease at once, and the handle can be used again."""
+    monkeypatch.setattr(background_publisher, "IDLE_S", 0.05)
+    with lake.open(tmp_path, create=True) as here, lake.open(tmp_path) as other:
+        here.commit(_rows(1))
+        assert here._commits._coordinator._watching is not None
+        until(lambda: here._commits._coordinator._watching._thread is None)  # type: ignore[union-attr]
+        assert not here._commits._coordinator.holds()
+        assert other.commit(_rows(2)) == other.snapshot().transaction
+        until(lambda: not other._commits._coordinator.holds())
+        assert here.commit(_rows(3)) == here.snapshot().transaction
+
+
+@pytest.mark.usefixtures("watched")
+def test_closing_gives_the_lease_back_at_once(tmp_path: Path) -> None:
+    """And ends the thread."""
+    here = lake.open(tmp_path, create=True)
+    here.commit(_rows(1))
+    here.close()
+    assert not here._commits._coordinator.holds()
+    assert "lake-watch" not in [thread.name for thread in threading.enumerate()]
+
+
+class _Applier:
+    """What `Watching` asks for; `apply` does what the test says."""
+
+    def __init__(self) -> None:
+        self.held = True
+        self.calls = 0
+        self.reached = threading.Event()
+        self.error: Exception | None = None
+
+    def apply(self) -> int:
+        self.calls += 1
+        if self.calls == 3:
+            self.reached.set()
+        if self.error is not None:
+            raise self.error
+        return 0
+
+    def holds(self) -> bool:
+        return self.held
+
+    def rest(self) -> bool:
+        return False
+
+
+def test_what_cannot_be_done_now_is_tried_again(caplog: pytest.LogCaptureFixture) -> None:
+    """RetryError is told once and does not end the watch; a lost lease does."""
+    caplog.set_level("INFO")
+    applier = _Applier()
+    applier.error = RetryError("not now")
+    watch = Watching(applier, SystemClock(), NEAR)
+    watch.start()
+    assert applier.reached.wait(DEADLINE_S)
+    applier.held = False
+    until(lambda: watch._thread is None)
+    assert caplog.text.count("not applied yet: not now") == 1
+
+
+def test_what_nobody_can_do_is_told_once(caplog: pytest.LogCaptureFixture) -> None:
+    """A damaged log: the thread ends, and says why; it may be started again."""
+    applier = _Applier()
+    applier.error = StopError("transaction 7 is damaged")
+    watch = Watching(applier, SystemClock(), NEAR)
+    watch.start()
+    until(lambda: watch._thread is None)
+    assert applier.calls == 1
+    assert "not applied by this process any more: transaction 7 is damaged" in caplog.text
+    watch.start()
+    watch.close()

@@ -1,0 +1,135 @@
+"""Which staged files may be deleted: given up ones, expired ones that nothing names, and no other."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import RetryError
+from edgewater.system.clock import ManualClock
+from lake.stores import paths
+from lake.transaction_log.coordinator import Coordinator
+from lake.transaction_log.file_liveness import Fate, Fates, may_be_decided
+from lake.transaction_log.log_state import Parameters
+from lake.transaction_log.records import Blob, Decision, Link, Outbox, State
+from tests.kit.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
+
+
+def _data(name: str, base: int = 0, table: str = "t") -> str:
+    return paths.data_path(table, staging(name, base), 0)
+
+
+def _fate(handmade: HandmadeLog, path: str) -> Fate:
+    return Fates(handmade.state).of(path)
+
+
+def _file(name: str, base: int = 0) -> str:
+    return _data(name, base).rpartition("/")[2]
+
+
+def test_what_may_yet_be_decided_stays() -> None:
+    """An id that the log says nothing about may be decided by the next record."""
+    handmade = HandmadeLog()
+    assert may_be_decided(handmade.state, staging("a"))
+    assert _fate(handmade, _data("a")) is Fate.OPEN
+
+
+def test_what_is_given_up_may_go() -> None:
+    """After the abort, and only the files of that id."""
+    handmade = HandmadeLog()
+    assert handmade.abort("a") is None
+    assert not may_be_decided(handmade.state, staging("a"))
+    assert _fate(handmade, _data("a")) is Fate.GIVEN_UP
+    assert _fate(handmade, paths.state_path(staging("a"), 3)) is Fate.GIVEN_UP
+    assert _fate(handmade, _data("b")) is Fate.OPEN
+    assert Fates(handmade.state).is_orphan(_data("a"))
+
+
+def test_what_is_decided_stays() -> None:
+    """Though its abort came later: it is void."""
+    handmade = HandmadeLog()
+    handmade.give(decision("a", adds=(_file("a"),)))
+    assert handmade.abort("a") == "decided"
+    assert not may_be_decided(handmade.state, staging("a"))
+    assert _fate(handmade, _data("a")) is Fate.NEEDED
+    assert not Fates(handmade.state).may_go(_data("a"))
+
+
+def test_what_was_decided_and_is_needed_no_more_may_go() -> None:
+    """When no snapshot has it and nobody removes it any more; it is no orphan."""
+    handmade = HandmadeLog(Parameters(snapshots_kept_s=10))
+    handmade.give(lease(0))
+    handmade.give(decision("a", adds=(_file("a"),)))
+    handmade.publish(2)
+    handmade.give(decision("b", base=3, removes=(_file("a"),)))
+    handmade.publish(4)
+    handmade.at_us += 20_000_000
+    handmade.give(decision("c", base=5))
+    assert _fate(handmade, _data("a")) is Fate.NEEDED
+    handmade.publish(6)
+    assert _fate(handmade, _data("a")) is Fate.UNNEEDED
+    assert Fates(handmade.state).may_go(_data("a"))
+    assert not Fates(handmade.state).is_orphan(_data("a"))
+
+
+def test_an_expired_id_needs_no_abort() -> None:
+    """Its files go when no decision has them: neither live, nor removed not long ago, nor a chain's state."""
+    handmade = HandmadeLog(Parameters(staging_expires_after=3, snapshots_kept_s=10))
+    state = paths.state_path(staging("a"), 0)
+    outbox = paths.state_path(staging("a"), 1)
+    link = Link("j", 0, 0, 7, "t", State(base=Blob(path=state, size=1)), outbox=Outbox(1, 1, Blob(path=outbox, size=1)))
+    changes = decision("a", adds=(_file("a"), "other")).changes
+    assert handmade.give(Decision(staging("a"), changes, (link,))) is None
+    assert handmade.give(lease(0)) is None
+    assert _fate(handmade, _data("b")) is Fate.OPEN, "the third record may still decide it"
+    handmade.give(decision("c", base=2))
+    assert handmade.state.number == 3
+    assert not may_be_decided(handmade.state, staging("b"))
+    assert _fate(handmade, _data("b")) is Fate.UNNEEDED
+    handmade.give(decision("d", base=3))
+    assert staging("a") not in handmade.state.decided, "forgotten"
+    for path in (_data("a"), state, outbox):
+        assert _fate(handmade, path) is Fate.NEEDED
+    assert _fate(handmade, paths.state_path(staging("a"), 2)) is Fate.UNNEEDED
+    handmade.give(decision("e", base=4, removes=(_file("a"),)))
+    assert _fate(handmade, _data("a")) is Fate.NEEDED, "older snapshots have it"
+    handmade.at_us += 20_000_000
+    handmade.give(decision("f", base=5))
+    handmade.publish(6)
+    handmade.at_us += 20_000_000
+    handmade.give(decision("g", base=7))
+    assert handmade.publish(8) is None
+    assert _fate(handmade, _data("a")) is Fate.UNNEEDED
+    assert Fates(handmade.state).is_orphan(_data("a"))
+
+
+@pytest.mark.parametrize("path", ["tables/t/x.parquet", "lake.json", _data("a") + "x", f"tables/{_file('a')}"])
+def test_what_has_no_staging_id_is_not_ours(path: str) -> None:
+    """Other people's files are left alone."""
+    handmade = HandmadeLog()
+    handmade.abort("a")
+    assert paths.staging_of(path) is None
+    assert _fate(handmade, path) is Fate.FOREIGN
+
+
+def _coordinator(root: Path, storage: FaultyStorage | None = None) -> Coordinator:
+    def no_table(name: str) -> object:
+        raise AssertionError(name)
+
+    return Coordinator(open_log(root, storage), no_table, ManualClock(AT_US), "h")  # type: ignore[arg-type]  # never called
+
+
+def test_giving_up_is_recorded_before_it_is_answered(tmp_path: Path) -> None:
+    """The abort is in the log; what is decided is not given up; a second time and a lost answer change nothing."""
+    storage = FaultyStorage(tmp_path)
+    one, two = _coordinator(tmp_path, storage), _coordinator(tmp_path)
+    assert one.commit(decision("a", adds=("a",))) == 1
+    assert not two.give_up(staging("a"))
+    storage.lose_the_next_answer()
+    with pytest.raises(RetryError):
+        one.give_up(staging("b"))
+    assert one.give_up(staging("b"))
+    assert two.give_up(staging("b"))
+    assert [reason for _, reason in two.records()] == [None, None]
+    assert two.view(lambda log_state: log_state.aborted) == {staging("b"): 2}

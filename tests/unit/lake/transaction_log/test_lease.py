@@ -1,0 +1,133 @@
+"""Who may apply: when a lease is free, and how a round of applying that takes long keeps it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import lake
+from edgewater.errors import RetryError
+from edgewater.system.clock import ManualClock
+from lake.tables.delta import DeltaLog
+from lake.transaction_log import lease
+from lake.transaction_log.lease import LEASE_DURATION_MS, RENEWALS_MAX, LeaseWatch, Renewal
+from lake.transaction_log.log_state import LeaseState
+from lake.transaction_log.records import Lease, Publication
+from tests.kit.wait import DEADLINE_S
+
+
+def _held(sign_number: int = 7, sign_us: int = 0, duration_ms: int = LEASE_DURATION_MS) -> LeaseState:
+    return LeaseState(7, Lease(0, "other", duration_ms, "", ""), sign_number, sign_us)
+
+
+def test_a_lease_hands_over_within_ten_seconds() -> None:
+    """It is free when its holder showed no sign of life for its duration, seen by the own clock; each sign counts."""
+    assert LEASE_DURATION_MS <= 5000
+    clock = ManualClock()
+    watch = LeaseWatch(clock)
+    assert watch.free(None)
+    assert watch.free(_held(duration_ms=0))
+    assert not watch.free(_held(sign_us=clock.time_us()))
+    clock.advance(LEASE_DURATION_MS / 1000)
+    assert not watch.free(_held(sign_us=0))
+    assert not watch.free(_held(sign_number=8, sign_us=0))
+    clock.advance(LEASE_DURATION_MS / 1000 + 0.1)
+    assert watch.free(_held(sign_number=8, sign_us=0))
+
+
+@pytest.fixture
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Renewals every few milliseconds."""
+    monkeypatch.setattr(lease, "_RENEWED_EVERY_S", 0.002)
+
+
+@pytest.mark.usefixtures("quick")
+def test_a_renewal_goes_on_until_its_block_ends_or_the_lease_is_lost() -> None:
+    """Not for ever: a round that hangs loses the lease too. A storage that does not answer is asked again."""
+    calls = 0
+    reached = threading.Event()
+
+    def renews(until: int) -> Callable[[], bool]:
+        def renew() -> bool:
+            nonlocal calls
+            calls += 1
+            if calls == until:
+                reached.set()
+            if calls == 2:
+                raise RetryError("no answer")
+            return calls < 5
+
+        return renew
+
+    with Renewal(renews(5)) as _:
+        assert reached.wait(DEADLINE_S)
+    assert calls == 5
+    calls = 0
+    reached.clear()
+
+    def always() -> bool:
+        nonlocal calls
+        calls += 1
+        if calls == RENEWALS_MAX:
+            reached.set()
+        return True
+
+    renewal = Renewal(always)
+    with renewal:
+        assert reached.wait(DEADLINE_S)
+        renewal._thread.join(DEADLINE_S)
+    assert calls == RENEWALS_MAX
+
+
+@pytest.mark.usefixtures("quick")
+def test_a_round_that_takes_long_keeps_the_lease(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its renewals are records of the log, and it publishes under the last of them."""
+    here = lake.open(tmp_path, create=True)
+    here.commit({"a": pa.table({"n": [1]})})
+    real = DeltaLog.commit
+
+    def slow(self: DeltaLog, *arguments: Any) -> int:
+        held = here._commits._coordinator._held
+        while here._commits._coordinator._held < held + 3:
+            threading.Event().wait(0.001)
+        return real(self, *arguments)
+
+    monkeypatch.setattr(DeltaLog, "commit", slow)
+    number = here.commit({"a": pa.table({"n": [2]})})
+    assert here.snapshot().transaction == number
+    records = [record for record, void in here._commits.records() if void is None]
+    leases = [record.number for record in records if isinstance(record.body, Lease)]
+    last = records[-1].body
+    assert isinstance(last, Publication)
+    assert last.lease == leases[-1] > number
+    assert len(leases) >= 4
+
+
+@pytest.mark.usefixtures("quick")
+def test_a_round_that_lost_the_lease_does_not_publish(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Somebody took it in between: the renewals end, the publication is left to the new holder."""
+    here, other = lake.open(tmp_path, create=True), lake.open(tmp_path)
+    here.commit({"a": pa.table({"n": [1]})})
+    real = DeltaLog.commit
+    monkeypatch.setattr(LeaseWatch, "free", lambda self, state: self is other._commits._coordinator._watch)
+
+    def overtaken(self: DeltaLog, *arguments: Any) -> int:
+        monkeypatch.setattr(DeltaLog, "commit", real)
+        assert other._commits.publish() > 0
+        return real(self, *arguments)
+
+    monkeypatch.setattr(DeltaLog, "commit", overtaken)
+    number = here.commit({"a": pa.table({"n": [2]})})
+    publications = [
+        record.body for record, void in here._commits.records() if isinstance(record.body, Publication) and not void
+    ]
+    assert [body.through for body in publications].count(number) == 1
+    assert publications[-1].lease == max(
+        record.number for record, _ in here._commits.records() if isinstance(record.body, Lease)
+    )
+    assert here.query("SELECT count(*) AS n FROM a").arrow()["n"].to_pylist() == [2]

@@ -1,0 +1,400 @@
+"""The transaction log in storage: races for a number, lost answers, checkpoints, and writers that wake up late."""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import signal
+import time
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import RetryError, StopError
+from edgewater.system.clock import ManualClock
+from lake.stores import paths
+from lake.stores.storage import DirectoryStorage
+from lake.transaction_log.checkpoint import RECORDS_BETWEEN_MIN
+from lake.transaction_log.lease import LeaseWatch, own_place, own_process, process_is_gone
+from lake.transaction_log.log import CLOCK_AHEAD_S_MAX, TransactionLog
+from lake.transaction_log.log_state import LogState
+from lake.transaction_log.records import (
+    RECORD_FORMAT,
+    VERSION,
+    Body,
+    Decision,
+    Lease,
+    Publication,
+    Record,
+    encode_record,
+)
+from tests.kit.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
+from tests.kit.wait import DEADLINE_S
+
+
+def test_a_clock_that_is_far_ahead_adds_nothing(tmp_path: Path) -> None:
+    """The log's time would never come back. The storage is asked only when nothing came for a while."""
+    asked: list[float] = []
+
+    class Served(DirectoryStorage):
+        """A file server with a clock of its own."""
+
+        def clock_ahead_s(self) -> float:
+            asked.append(ahead_s)
+            return ahead_s
+
+    ahead_s = 0.0
+    log = open_log(tmp_path, Served(tmp_path))
+    assert isinstance(log._clock, ManualClock)
+    assert _decide(log, "a") == 1
+    log._clock.advance(CLOCK_AHEAD_S_MAX)
+    assert _decide(log, "b") == 2
+    assert asked == [0.0]
+    ahead_s = 365 * 86_400.0
+    log._clock.advance(ahead_s)
+    with pytest.raises(RetryError, match=r"this machine says .*Z, that of the lake's storage .*Z; set this machine"):
+        _decide(log, "c")
+    assert log.refresh().clock_us == AT_US + CLOCK_AHEAD_S_MAX * 1e6
+    ahead_s = 0.0
+    assert _decide(log, "c") == 3
+
+
+def test_a_directory_is_asked_for_its_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """By a file that is new there, of which nothing stays: a local disk has this machine's clock."""
+    storage, now_s = DirectoryStorage(tmp_path), time.time
+    storage.make_folders()
+    for ahead_s in (0, 3600):
+        monkeypatch.setattr(time, "time", lambda ahead_s=ahead_s: now_s() + ahead_s)
+        assert abs(storage.clock_ahead_s() - ahead_s) < 10
+    assert storage.list(paths.STAGING) == []
+
+
+def _decide(log: TransactionLog, name: str, origin: int | None = None) -> int | None:
+    """The number of a decision of id `name`, None when it is void or was decided already."""
+    wanted = decision(name, origin=origin, adds=(name,), base=log.refresh().number)
+
+    def body(log_state: LogState) -> Body | None:
+        return None if log_state.why_aborted(wanted, log_state.number + 1) else wanted
+
+    added = log.add(body, "test")
+    return added[0] if added and added[1] is None else None
+
+
+def test_a_record_is_read_by_everybody(tmp_path: Path) -> None:
+    """What one log adds, another finds."""
+    one, two = open_log(tmp_path), open_log(tmp_path)
+    assert _decide(one, "a", 0) == 1
+    assert _decide(two, "b", 1) == 2
+    assert vars(one.refresh()) == vars(two.refresh())
+
+
+def test_the_loser_of_a_number_goes_on_with_the_next(tmp_path: Path) -> None:
+    """Another writer takes the number between our reading and our creating: we evaluate again, behind it."""
+    storage = FaultyStorage(tmp_path)
+    one, two = open_log(tmp_path, storage), open_log(tmp_path)
+
+    def other_first(path: str) -> None:
+        storage.before = lambda path: None
+        assert _decide(two, "b", 0) == 1
+
+    storage.before = other_first
+    seen: list[int] = []
+
+    def body(log_state: LogState) -> Body | None:
+        seen.append(log_state.number)
+        return decision("a", adds=("a",))
+
+    assert one.add(body, "test") == (2, None)
+    assert seen == [0, 1]
+
+
+def test_the_loser_of_a_number_learns_that_it_is_fenced(tmp_path: Path) -> None:
+    """Two workers move the same chain from the same origin: the second's decision is not even written."""
+    storage = FaultyStorage(tmp_path)
+    one, two = open_log(tmp_path, storage), open_log(tmp_path)
+
+    def other_first(path: str) -> None:
+        storage.before = lambda path: None
+        assert _decide(two, "b", 0) == 1
+
+    storage.before = other_first
+    assert _decide(one, "a", 0) is None
+    assert one.refresh().chains["j", 0].staging == two.refresh().chains["j", 0].staging
+    assert one.state.number == 1
+
+
+def _contend(root: Path, name: str, count: int, gate: multiprocessing.synchronize.Barrier) -> None:
+    log = open_log(root)
+    gate.wait(DEADLINE_S)
+    for index in range(count):
+        assert _decide(log, f"{name}{index}") is not None
+
+
+def test_processes_that_contend_get_a_number_each(tmp_path: Path) -> None:
+    """Four processes add 25 records each: numbers 1 to 100 without a gap, each id once."""
+    open_log(tmp_path)
+    context = multiprocessing.get_context("fork")
+    gate = context.Barrier(4)
+    processes = [context.Process(target=_contend, args=(tmp_path, f"p{i}-", 25, gate)) for i in range(4)]
+    for process in processes:
+        process.start()
+    for process in processes:
+        process.join(DEADLINE_S)
+        assert process.exitcode == 0
+    log_state = open_log(tmp_path).refresh()
+    assert log_state.number == 100
+    assert len(log_state.decided) == 100
+
+
+def test_a_lost_answer_is_recognised_by_the_random_id(tmp_path: Path) -> None:
+    """The record is there, though its writer heard "exists": it does not write another."""
+    storage = FaultyStorage(tmp_path)
+    log = open_log(tmp_path, storage)
+    original = storage.create
+
+    def exists(path: str, content: bytes, point: str) -> bool:
+        original(path, content, point)
+        return False
+
+    storage.create = exists  # type: ignore[method-assign]
+    assert log.add(lambda log_state: decision("a", adds=("a",)), "test") == (1, None)
+    assert log.refresh().number == 1
+
+
+def test_a_lost_answer_that_raised_is_found_by_reading(tmp_path: Path) -> None:
+    """After an error whose record is there all the same, deciding again finds it decided."""
+    storage = FaultyStorage(tmp_path)
+    log = open_log(tmp_path, storage)
+    wanted = decision("a", adds=("a",))
+    storage.lose_the_next_answer()
+    with pytest.raises(RetryError):
+        log.add(lambda log_state: wanted, "test")
+    assert log.add(lambda log_state: None if wanted.staging in log_state.decided else wanted, "test") is None
+    assert log.state.decided == {wanted.staging: 1}
+
+
+def _fill(log: TransactionLog, through: int) -> None:
+    """Add and publish decisions until the log's number is at least `through`."""
+    log.refresh()
+    if log.state.lease is None:
+        log.add(lambda log_state: lease(0), "test")
+    while log.state.number < through:
+        added = log.add(lambda log_state: decision(f"{log_state.number}", base=log_state.number), "test")
+        assert added is not None
+        assert added[1] is None
+        log.add(lambda log_state: Publication(1, log_state.number, {"t": log_state.number}), "test")
+
+
+def test_checkpoints_bound_what_is_read_and_kept(tmp_path: Path) -> None:
+    """After 1,000 records there are two checkpoints and the records behind the older one; the state is the same."""
+    log = open_log(tmp_path)
+    _fill(log, 10)
+    for target in range(20, 1000, 10):
+        _fill(log, target)
+        log.checkpoint_if_due()
+    kept = paths.numbers_in(os.listdir(tmp_path / paths.TRANSACTIONS))
+    checkpoints = paths.numbers_in(os.listdir(tmp_path / paths.CHECKPOINTS))
+    assert len(checkpoints) == 2
+    assert kept[0] == checkpoints[0] + 1
+    assert len(kept) < 3 * RECORDS_BETWEEN_MIN
+    assert vars(open_log(tmp_path).refresh()) == vars(log.state)
+
+
+def test_a_reader_that_a_cleaner_overtook_starts_from_the_checkpoint(tmp_path: Path) -> None:
+    """A missing number is the end of the log only when no checkpoint lies beyond it."""
+    writer, reader = open_log(tmp_path), open_log(tmp_path)
+    _fill(writer, 5)
+    reader.refresh()
+    for target in (150, 300):
+        _fill(writer, target)
+        assert writer.checkpoint_if_due()
+    assert not (tmp_path / paths.transaction_path(6)).exists()
+    assert vars(reader.refresh()) == vars(writer.state)
+
+
+def test_a_new_checkpoint_is_not_read_by_who_has_the_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only what is behind the cleaned range needs one; else each process would read the whole state with each."""
+    writer, reader = open_log(tmp_path), open_log(tmp_path)
+    _fill(writer, 150)
+    assert writer.checkpoint_if_due()
+    reader.refresh()
+    loaded: list[int] = []
+    monkeypatch.setattr(reader, "_load", loaded.append)
+    for target in (300, 450):
+        _fill(writer, target)
+        assert writer.checkpoint_if_due()
+        assert vars(reader.refresh()) == vars(writer.state)
+        _fill(writer, target + 10)
+        reader.refresh()
+    assert loaded == []
+
+
+def test_a_record_written_into_the_cleaned_range_is_not_in_the_log(tmp_path: Path) -> None:
+    """A writer sleeps before it creates its number, which is cleaned meanwhile: its record does not count there."""
+    storage = FaultyStorage(tmp_path)
+    sleeper, writer = open_log(tmp_path, storage), open_log(tmp_path)
+    _fill(writer, 5)
+
+    def sleep(path: str) -> None:
+        storage.before = lambda path: None
+        for target in (150, 300):
+            _fill(writer, target)
+            assert writer.checkpoint_if_due()
+
+    storage.before = sleep
+    number = _decide(sleeper, "late")
+    assert number is not None
+    assert number > 300
+    assert vars(writer.refresh()) == vars(sleeper.state)
+    stray = paths.numbers_in(os.listdir(tmp_path / paths.TRANSACTIONS))[0]
+    assert stray < 10
+
+
+def test_a_reader_does_not_take_a_stray_record_for_the_log(tmp_path: Path) -> None:
+    """A slow reader comes to the number where a stray record lies, right before records that are still there."""
+    storage = FaultyStorage(tmp_path)
+    writer = open_log(tmp_path, storage)
+    _fill(writer, 120)
+    assert writer.checkpoint_if_due()
+    first = writer.state.number
+    reader = open_log(tmp_path)
+    reader.state = LogState(reader.state.parameters)  # reads from 1, as one that began before the checkpoint
+    _fill(writer, 240)
+    assert writer.checkpoint_if_due()
+    assert not (tmp_path / paths.transaction_path(first)).exists()
+    slow = open_log(tmp_path)
+    handmade = HandmadeLog()
+    while handmade.state.number < first - 1:
+        handmade.give(decision(f"x{handmade.state.number}", base=handmade.state.number))
+    slow.state = handmade.state
+    stray = Record(RECORD_FORMAT, VERSION, first, "f" * 32, AT_US, "zombie", decision("stray", base=first - 1))
+    storage.create(paths.transaction_path(first), encode_record(stray), "test")
+    assert vars(slow.refresh()) == vars(writer.state)
+    assert staging("stray", first - 1) not in slow.state.decided
+
+
+def test_a_lost_answer_after_cleaning_is_not_decided_twice(tmp_path: Path) -> None:
+    """The answer is lost, the record is checkpointed and cleaned; deciding again finds the id among the decided."""
+    storage = FaultyStorage(tmp_path)
+    unlucky, writer = open_log(tmp_path, storage), open_log(tmp_path)
+    _fill(writer, 5)
+    wanted = decision("a", adds=("a",), base=5)
+    storage.lose_the_next_answer()
+    with pytest.raises(RetryError):
+        unlucky.add(lambda log_state: wanted, "test")
+    for target in (150, 300):
+        _fill(writer, target)
+        assert writer.checkpoint_if_due()
+    assert unlucky.add(lambda log_state: None if wanted.staging in log_state.decided else wanted, "test") is None
+    assert unlucky.state.decided[wanted.staging] == 6
+
+
+def test_a_damaged_record_stops_the_reader(tmp_path: Path) -> None:
+    """Nothing after a record that cannot be read is guessed."""
+    log = open_log(tmp_path)
+    _fill(log, 3)
+    (tmp_path / paths.transaction_path(2)).write_bytes(b"{}")
+    with pytest.raises(StopError, match="transaction 2 is damaged"):
+        open_log(tmp_path).refresh()
+
+
+def test_records_come_with_their_verdicts(tmp_path: Path) -> None:
+    """What a person sees of the log says which records are void."""
+    log = open_log(tmp_path)
+    _decide(log, "a", 0)
+    log.add(lambda log_state: Decision(staging("b"), {}, decision("b", origin=0).links), "test")
+    assert [(record.number, reason) for record, reason in log.records()] == [(1, None), (2, "chain")]
+
+
+def _watched(duration_ms: int = 10_000, place: str = "", process: str = "") -> HandmadeLog:
+    handmade = HandmadeLog()
+    handmade.give(Lease(0, "holder", duration_ms, place, process))
+    return handmade
+
+
+def test_a_lease_runs_out_by_the_watchers_own_clock() -> None:
+    """Free only after its duration without a sign of life; each sign begins it anew."""
+    clock = ManualClock(AT_US)
+    watch, handmade = LeaseWatch(clock), _watched()
+    assert LeaseWatch(clock).free(None)
+    assert not watch.free(handmade.state.lease)
+    clock.advance(9)
+    assert not watch.free(handmade.state.lease)
+    handmade.give(decision("a", adds=("x",)))
+    assert handmade.publish(2) is None
+    assert not watch.free(handmade.state.lease)
+    clock.advance(9)
+    assert not watch.free(handmade.state.lease)
+    clock.advance(2)
+    assert watch.free(handmade.state.lease)
+
+
+def test_a_lease_of_long_ago_is_free_at_first_sight() -> None:
+    """Who opens a lake that was left alone need not wait; later only the own clock counts, whatever the wall says."""
+    clock = ManualClock(AT_US + 20_000_000)
+    assert LeaseWatch(clock).free(_watched().state.lease)
+    clock = ManualClock(AT_US)
+    watch, handmade = LeaseWatch(clock), _watched()
+    assert not watch.free(handmade.state.lease)
+    clock.jump(1000)
+    assert not watch.free(handmade.state.lease)
+
+
+def test_a_lease_given_back_is_free() -> None:
+    """A duration of 0 is no lease."""
+    assert LeaseWatch(ManualClock(AT_US)).free(_watched(duration_ms=0).state.lease)
+
+
+def test_whether_a_holder_lives_is_looked_at_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Who waits for the applier asks every few milliseconds; a new lease is looked at at once."""
+    looks: list[str] = []
+    monkeypatch.setattr(
+        "lake.transaction_log.lease.process_is_gone", lambda place, process: bool(looks.append(process))
+    )
+    clock, handmade = ManualClock(AT_US), _watched(process="1 1")
+    watch = LeaseWatch(clock)
+    for _ in range(10):
+        assert not watch.free(handmade.state.lease)
+    assert looks == ["1 1"]
+    clock.advance(0.1)
+    assert not watch.free(handmade.state.lease)
+    handmade.give(Lease(1, "next", 10_000, "", "2 2"))
+    assert not watch.free(handmade.state.lease)
+    assert looks == ["1 1", "1 1", "2 2"]
+
+
+def test_a_holder_that_was_killed_here_is_seen_to_be_gone() -> None:
+    """At the same place a dead process loses its lease at once; one elsewhere, or alive, does not."""
+    assert not process_is_gone(own_place(), own_process())
+    assert not process_is_gone("elsewhere", "1 1")
+    child = os.fork()
+    if child == 0:
+        signal.pause()
+    stat = Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()
+    process = f"{child} {stat[19]}"
+    assert not process_is_gone(own_place(), process)
+    os.kill(child, signal.SIGKILL)
+    os.waitpid(child, 0)
+    assert process_is_gone(own_place(), process)
+    assert LeaseWatch(ManualClock(AT_US)).free(_watched(place=own_place(), process=process).state.lease)
+
+
+def test_a_record_written_over_the_number_of_a_checkpoint_is_not_in_the_log(tmp_path: Path) -> None:
+    """The sleeper's number is exactly that up to which the log is cleaned."""
+    storage = FaultyStorage(tmp_path)
+    sleeper, writer = open_log(tmp_path, storage), open_log(tmp_path)
+    _fill(writer, 150)
+    last = writer.state.number
+
+    def sleep(path: str) -> None:
+        storage.before = lambda path: None
+        assert writer.add(lambda log_state: decision("x", base=log_state.number), "test") == (last + 1, None)
+        assert writer.checkpoint_if_due()
+        _fill(writer, 320)
+        assert writer.checkpoint_if_due()
+
+    storage.before = sleep
+    number = _decide(sleeper, "late")
+    assert number is not None
+    assert number > 320
+    assert vars(writer.refresh()) == vars(sleeper.state)

@@ -1,0 +1,194 @@
+"""Transactions that meet others: who is first, who does it again, who is told; answers that get lost."""
+
+from __future__ import annotations
+
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import lake
+from edgewater.errors import RetryError, StopError
+from edgewater.system.backoff import Backoff
+from lake.stores.storage import DirectoryStorage
+from lake.tables.staging import Prepared
+from lake.transaction_log.coordinator import AbortedError
+from lake.transaction_log.records import Abort
+from lake.user_transactions import commit, row_deletion
+from lake.user_transactions.predicates import condition
+from tests.kit.lake_pairs import all_rows, in_block, on_disk, pairs
+
+
+@pytest.fixture
+def here(tmp_path: Path) -> lake.Lake:
+    """A lake with rows 1 to 3 and 4 to 6 in two files of table a, and none in b."""
+    here = lake.open(tmp_path / "lake", create=True)
+    here.commit({"a": pairs((1, "u"), (2, "v"), (3, "w"))})
+    here.commit({"a": pairs((4, "u"), (5, "v"), (6, "w"))})
+    here.close()
+    return here
+
+
+def test_who_is_second_does_it_again(here: lake.Lake) -> None:
+    """On the newer snapshot, when the block has read nothing: an abort is recorded, what was staged is deleted."""
+    with here.transaction() as t:
+        t.overwrite("a", pairs((1, "second")), where="id <= 2")
+        with here.transaction() as other:
+            other.overwrite("a", pairs((1, "first")), where="id = 1")
+    assert t.number is not None
+    assert other.number is not None
+    assert t.number > other.number
+    assert all_rows(here, "a")[:2] == [(1, "second"), (3, "w")]
+    assert sum(isinstance(record.body, Abort) for record, _ in here._commits.records()) == 1
+    named = {record.body.staging for record, _ in here._commits.records() if isinstance(record.body, Abort)}
+    assert not [name for name in on_disk(here, "a") if any(name.startswith(staging) for staging in named)]
+
+
+def test_who_has_read_is_told_instead(here: lake.Lake) -> None:
+    """What the block writes may come from what it has read: it is not done again, and the error names who was first."""
+    others = []
+
+    def block(t: lake.Transaction) -> None:
+        (value,) = t.query("SELECT x FROM a WHERE id = 1").arrow()["x"].to_pylist()
+        t.overwrite("a", pairs((1, f"{value}!")), where="id = 1")
+        others.append(in_block(here, lambda other: other.overwrite("a", pairs((1, "first")), where="id = 1")).number)
+
+    message = r"rows of table a .* were changed by transaction \d+ .*1 try"
+    with pytest.raises(lake.ConflictError, match=message) as caught:
+        in_block(here, block)
+    assert (caught.value.tables, caught.value.transactions) == (("a",), tuple(others))
+    assert all_rows(here, "a")[0] == (1, "first")
+
+
+@pytest.mark.slow
+def test_transact_runs_the_block_again(here: lake.Lake) -> None:
+    """A read-modify-write that meets another one is right in the end."""
+    others = 0
+
+    def shout(t: lake.Transaction) -> None:
+        nonlocal others
+        (value,) = t.query("SELECT x FROM a WHERE id = 1").arrow()["x"].to_pylist()
+        t.overwrite("a", pairs((1, f"{value}!")), where="id = 1")
+        if others < 2:
+            others += 1
+            with here.transaction() as other:
+                other.overwrite("a", pairs((1, f"{others}")), where="id = 1")
+
+    t = here.transact(shout)
+    assert t.removed == {"a": 1}
+    assert all_rows(here, "a")[0] == (1, "2!")
+    others = 0
+    with pytest.raises(lake.ConflictError):
+        here.transact(shout, timeout_s=0)
+
+
+@pytest.mark.slow
+def test_tries_are_bounded(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another transaction is first each time: in the end the error says how often."""
+    monkeypatch.setattr(commit, "TRIES_MAX", 3)
+    real = here._commits.prepare
+
+    def prepare(*arguments: Any, **more: Any) -> Prepared:
+        prepared = real(*arguments, **more)
+        if more.get("removals"):
+            monkeypatch.setattr(here._commits, "prepare", real)
+            with here.transaction() as other:
+                other.overwrite("a", pairs((1, "first")), where="id = 1")
+            monkeypatch.setattr(here._commits, "prepare", prepare)
+        return prepared
+
+    monkeypatch.setattr(here._commits, "prepare", prepare)
+    with pytest.raises(lake.ConflictError, match=r"\(3 tries\); run its block again"):
+        in_block(here, lambda t: t.delete("a", where="id = 1"))
+    assert all_rows(here, "a")[0] == (1, "first")
+
+
+def test_who_is_told_of_a_conflict_finds_the_other_applied(here: lake.Lake) -> None:
+    """The other one was decided by a process that is dead: the block run again sees it, and is not told for ever."""
+
+    def block(t: lake.Transaction) -> None:
+        (value,) = t.query("SELECT x FROM a WHERE id = 1").arrow()["x"].to_pylist()
+        t.overwrite("a", pairs((1, f"{value}!")), where="id = 1")
+
+    begun = here.snapshot()
+    gone = row_deletion.removed(begun, "a", [condition("a", "id = 1", (), begun.columns("a"))])
+    assert gone is not None
+    here._commits.commit(here._commits.prepare({"a": pairs((1, "first"))}, removals={"a": gone.removal}))
+    with pytest.raises(lake.ConflictError):
+        in_block(here, block)
+    in_block(here, block)
+    assert all_rows(here, "a")[0] == (1, "first!")
+
+
+def test_a_lost_answer_is_settled(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The decision is in the log though its answer was lost, or it never is: nothing is doubled, nothing half done."""
+    monkeypatch.setattr(commit, "_PAUSES", Backoff(0, 0))
+    real = DirectoryStorage.create
+
+    def lost(self: DirectoryStorage, path: str, content: bytes, point: str) -> bool:
+        done = real(self, path, content, point)
+        if point == "lake.decide":
+            monkeypatch.setattr(DirectoryStorage, "create", real)
+            raise RetryError("no answer")
+        return done
+
+    monkeypatch.setattr(DirectoryStorage, "create", lost)
+    with here.transaction() as t:
+        t.append("a", pairs((7, "x")))
+    assert t.number is not None
+    assert Counter(all_rows(here, "a"))[7, "x"] == 1
+
+    def down(self: DirectoryStorage, path: str, content: bytes, point: str) -> bool:
+        if point == "lake.decide":
+            raise RetryError("no answer")
+        return real(self, path, content, point)
+
+    monkeypatch.setattr(DirectoryStorage, "create", down)
+    files = on_disk(here, "a")
+    with pytest.raises(RetryError, match="nothing was changed: no answer"):
+        in_block(here, lambda t: t.append("a", pairs((8, "x"))))
+    assert on_disk(here, "a") == files
+
+    def gone(self: DirectoryStorage, path: str, content: bytes, point: str) -> bool:
+        raise RetryError("no answer")
+
+    monkeypatch.setattr(DirectoryStorage, "create", gone)
+    with pytest.raises(StopError, match=r"it is not known whether the transaction staged as .* counts"):
+        in_block(here, lambda t: t.append("a", pairs((9, "x"))))
+
+
+def test_what_counts_but_is_not_visible_is_said(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An applier elsewhere does not move: the transaction is not to be run again."""
+    monkeypatch.setattr(commit, "PUBLISHED_WITHIN_S", 0.05)
+    monkeypatch.setattr(here._commits, "publish", lambda: 0)
+    message = r"transaction \d+ counts, but was not made visible within 0.05 s; do not run it"
+    with pytest.raises(StopError, match=message):
+        in_block(here, lambda t: t.append("a", pairs((7, "x"))))
+
+
+def test_what_was_given_up_meanwhile_is_staged_again(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A cleaner took its files for left ones: another staging id, the same transaction."""
+    real = here._commits.prepare
+
+    def prepare(*arguments: Any, **more: Any) -> Prepared:
+        monkeypatch.setattr(here._commits, "prepare", real)
+        prepared = real(*arguments, **more)
+        here._commits.abort(prepared)
+        with pytest.raises(AbortedError, match="aborted"):
+            here._commits.commit(prepared)
+        return prepared
+
+    monkeypatch.setattr(here._commits, "prepare", prepare)
+    with here.transaction() as t:
+        t.append("a", pairs((7, "x")))
+        t.delete("a", where="id = 1")
+    assert all_rows(here, "a") == [(2, "v"), (3, "w"), (4, "u"), (5, "v"), (6, "w"), (7, "x")]
+
+
+def test_rows_that_come_meanwhile_are_not_removed(here: lake.Lake) -> None:
+    """A delete is about the rows of the snapshot that it began with."""
+    with here.transaction() as t:
+        t.delete("a", where="x = 'u'")
+        here.commit({"a": pairs((7, "u"))})
+    assert (t.removed, [row for row in all_rows(here, "a") if row[1] == "u"]) == ({"a": 2}, [(7, "u")])

@@ -1,0 +1,265 @@
+"""Columns that become wider: every file is written anew, in one transaction, and no value changes for anybody."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from deltalake import DeltaTable
+
+import lake
+from edgewater.errors import FencedError, LimitError, RejectError, StopError
+from lake.stores.storage import Storage
+from lake.tables.parquet_writer import write_file
+from lake.tables.staging import Removal
+from lake.tables.type_promotion import common_type, exactly
+from lake.transaction_log.log_state import LogState, Parameters, TableState
+from lake.transaction_log.records import Change, Column, Decision, File, RemovedFile
+from lake.transaction_log.schema_rules import grows_only
+from lake.user_transactions import schema_evolution, table_migration
+
+INT, LONG, DOUBLE = Column("a", "integer"), Column("a", "long"), Column("a", "double")
+EXACT = 1 << 53
+
+
+@pytest.fixture
+def here(tmp_path: Path) -> lake.Lake:
+    """A lake with a table of 32-bit numbers, in two files."""
+    found = lake.open(tmp_path / "lake", create=True)
+    found.commit({"t": pa.table({"a": pa.array([1, None], pa.int32()), "s": ["x", "y"]})})
+    found.commit({"t": pa.table({"a": pa.array([2], pa.int32())})})
+    return found
+
+
+def _delta(here: lake.Lake, table: str = "t") -> DeltaTable:
+    return DeltaTable(f"{here.location}/tables/{table}")
+
+
+def _values(here: lake.Lake, at: int | None = None) -> list[object]:
+    return list(here.snapshot(at).query("SELECT a FROM t ORDER BY a NULLS LAST").arrow()["a"].to_pylist())
+
+
+def test_the_types_that_go_together() -> None:
+    """The narrowest that holds both, for whole numbers, fractions and one of each; text and times with nothing else."""
+    assert common_type(pa.int8(), pa.int32()) == common_type(pa.int32(), pa.int8()) == pa.int32()
+    assert common_type(pa.float32(), pa.float64()) == pa.float64()
+    assert common_type(pa.float32(), pa.int8()) == common_type(pa.int64(), pa.float64()) == pa.float64()
+    assert common_type(pa.string(), pa.string()) == pa.string()
+    for other in (pa.string(), pa.bool_(), pa.date32(), pa.timestamp("us", tz="UTC")):
+        assert common_type(pa.int64(), other) is common_type(other, pa.float64()) is None
+
+
+@pytest.mark.parametrize("number", [EXACT + 1, -EXACT - 1, (1 << 63) - 1])
+def test_a_number_without_an_exact_double(number: int) -> None:
+    """One among many is enough."""
+    assert exactly(pa.chunked_array([[1], [number]]), pa.float64()) is None
+
+
+def test_rows_of_a_wider_type_make_the_table_wider(here: lake.Lake) -> None:
+    """To long, then to double; earlier snapshots and Delta versions keep what they had."""
+    before = _delta(here).version()
+    here.commit({"t": pa.table({"a": [1 << 40], "s": ["z"]})})
+    assert _values(here) == [1, 2, 1 << 40, None]
+    assert _delta(here).version() == before + 1
+    number = here.commit({"t": pa.table({"a": [0.5], "new": [True]})})
+    here.commit({"t": pa.table({"a": pa.array([3], pa.int8())})})
+    assert _values(here) == [0.5, 1.0, 2.0, 3.0, float(1 << 40), None]
+    assert _values(here, 2) == [1, 2, None]
+    assert _delta(here).to_pyarrow_table().schema.field("a").type == pa.float64()
+    table = DeltaTable(f"{here.location}/tables/t", version=before).to_pyarrow_table()
+    assert sorted(table["a"].drop_null().to_pylist()) == [1, 2]
+    assert table.schema.field("a").type == pa.int32()
+    (record,) = (record for record, _ in here._commits.records() if record.number == number)
+    assert isinstance(record.body, Decision)
+    assert len(record.body.changes["t"].removes) == 2  # the rewritten file of three, and that of the wider rows
+    for file in here.snapshot().files("t"):
+        assert pq.read_schema(file).field("a").type == pa.float64()
+    here.close()
+    assert not here._commits.examine(deep=True).findings
+
+
+def test_a_long_with_values_beyond_the_exact_stays_long(here: lake.Lake) -> None:
+    """The message has the values; and both ends of the exact are taken."""
+    here.commit({"t": pa.table({"a": [EXACT, -EXACT]})})
+    here.check("t", pa.table({"a": [0.5]}))
+    here.commit({"t": pa.table({"a": [EXACT + 1]})})
+    with pytest.raises(RejectError, match=rf"column 'a' of table t is long \(int64\) .* -{EXACT} to {EXACT + 1}"):
+        here.check("t", pa.table({"a": [0.5]}))
+    with pytest.raises(RejectError, match="send whole numbers, or another column"):
+        here._commits.prepare({"t": pa.table({"a": [0.5]})})
+    assert _values(here)[-2] == EXACT + 1
+
+
+def test_a_table_that_is_too_large_is_not_rewritten(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The rows that would need it are refused, those in the table's own type are not."""
+    monkeypatch.setattr(schema_evolution, "WIDENED_BYTES_MAX", 100)
+    with pytest.raises(LimitError, match="bytes of table t, which would be written anew for a to be long"):
+        here._commits.prepare({"t": pa.table({"a": [1]})})
+    for _ in range(2):
+        with pytest.raises(RejectError, match="bytes of table t, which would be written anew for a to be long"):
+            here.check("t", pa.table({"a": [1]}))
+    here.commit({"t": pa.table({"a": pa.array([3], pa.int32())})})
+    assert _values(here) == [1, 2, 3, None]
+
+
+def test_a_table_of_too_many_files_is_not_rewritten(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They would make too long a record; nothing stays of the try."""
+    monkeypatch.setattr(table_migration, "FILES_MAX", 1)
+    folder = Path(here.location) / "tables/t"
+    with pytest.raises(LimitError, match=r"files of table t, which are written anew, .*2.* maintain --once"):
+        here._commits.prepare({"t": pa.table({"a": [1]})})
+    assert len(list(folder.glob("*.parquet"))) == 2
+
+
+def test_what_another_writer_staged_in_the_old_type_does_not_count(here: lake.Lake) -> None:
+    """It prepares again, and what it had staged is deleted."""
+    other = lake.open(here.location)
+    stale = other._commits.prepare({"t": pa.table({"a": pa.array([3], pa.int32())})})
+    wide = here._commits.prepare({"t": pa.table({"a": [1 << 40]})})
+    late = here._commits.prepare({"t": pa.table({"a": [1 << 41]})})
+    here._commits.commit(wide)
+    for prepared in (stale, late):
+        assert any((Path(here.location) / path).exists() for path in prepared.paths())
+        with pytest.raises(FencedError, match="prepare"):
+            other._commits.commit(prepared)
+        assert not any((Path(here.location) / path).exists() for path in prepared.paths())
+    other.commit({"t": pa.table({"a": pa.array([3], pa.int32())})})
+    here._commits.publish()
+    assert _values(here) == [1, 2, 3, 1 << 40, None]
+    here.close()
+    assert not here._commits.examine(deep=True).findings
+
+
+def test_what_comes_while_a_table_is_written_anew(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each round writes only what came in the one before, or was merged; new columns and unpublished files go along."""
+    monkeypatch.setattr(table_migration, "ROWS_MAX", 2)
+    written: list[int] = []
+
+    def note(storage: Storage, rows: pa.Table, *place: Any) -> File:
+        written.append(rows.num_rows)
+        if meanwhile:
+            meanwhile.pop(0)()
+        return write_file(storage, rows, *place)
+
+    def merge() -> None:
+        """Two new files become one, as upkeep does it."""
+        old = list(other._commits._coordinator.view(lambda log_state: log_state.tables["t"].files))[-2:]
+        rows = pa.table({"a": pa.array([3, 4], pa.int32())})
+        removal = Removal(tuple(RemovedFile(path, 1) for path in old))
+        other._commits.commit(other._commits.prepare({"t": rows}, removals={"t": removal}))
+
+    other = lake.open(here.location)
+    narrow = [pa.table({"a": pa.array([number], pa.int32())}) for number in (3, 4)]
+    meanwhile: list[Callable[[], object]] = [
+        lambda: [other._commits.commit(other._commits.prepare({"t": rows})) for rows in narrow],
+        lambda: None,
+        merge,
+        lambda: other._commits.commit(
+            other._commits.prepare({"t": pa.table({"a": pa.array([5], pa.int32()), "new": ["n"]})})
+        ),
+    ]
+    monkeypatch.setattr(table_migration, "write_file", note)
+    prepared = here._commits.prepare({"t": pa.table({"a": [0.5]})})
+    assert written == [1, 2]
+    here._commits.commit(prepared)
+    assert written == [1, 2, 2, 2, 1]
+    here._commits.publish()
+    assert _values(here) == [0.5, 1.0, 2.0, 3.0, 4.0, 5.0, None]
+    assert here.query("SELECT a, s, new FROM t WHERE new IS NOT NULL OR s = 'x' ORDER BY a").arrow().to_pylist() == [
+        {"a": 1.0, "s": "x", "new": None}, {"a": 5.0, "s": None, "new": "n"},
+    ]  # fmt: skip
+    here.close()
+    assert not here._commits.examine(deep=True).findings
+
+
+def test_a_value_without_an_exact_double_that_came_in_between(here: lake.Lake) -> None:
+    """The rows are refused as they would have been before, and nothing of them stays."""
+    here.commit({"t": pa.table({"a": [1]})})
+    prepared = here._commits.prepare({"t": pa.table({"a": [0.5]})})
+    here.commit({"t": pa.table({"a": [EXACT + 1]})})
+    with pytest.raises(RejectError, match="column 'a'"):
+        here._commits.commit(prepared)
+    assert not any((Path(here.location) / path).exists() for path in prepared.paths())
+    assert _values(here) == [1, 1, 2, EXACT + 1, None]
+
+
+def test_in_a_transaction_of_peoples_own(here: lake.Lake) -> None:
+    """Append, overwrite and delete go with it; a type that does not fit names the column, and nothing happens."""
+    with here.transaction() as t:
+        t.delete("t", where="a = 2")
+        t.append("t", pa.table({"a": [0.25]}))
+    assert _values(here) == [0.25, 1.0, None]
+    with here.transaction() as t:
+        t.append("u", pa.table({"a": pa.array([1], pa.int16())}))
+    with here.transaction() as t:
+        t.overwrite("u", pa.table({"a": [1 << 40]}))
+        t.append("t", pa.table({"a": [1]}))
+    assert here.query("FROM u").arrow()["a"].to_pylist() == [1 << 40]
+    assert _values(here) == [0.25, 1.0, 1.0, None]
+    with (
+        pytest.raises(RejectError, match=r"column 'a' of table t is double .* the rows have string"),
+        here.transaction() as t,
+    ):
+        t.append("t", pa.table({"a": ["1"]}))
+    assert _values(here) == [0.25, 1.0, 1.0, None]
+
+
+def test_decided_together_with_what_made_the_table(tmp_path: Path) -> None:
+    """One round of applying: the narrow file never enters the Delta log, or comes and goes."""
+    here = lake.open(tmp_path, create=True)
+    first = here._commits.commit(here._commits.prepare({"t": pa.table({"a": pa.array([1], pa.int32())})}))
+    assert here.snapshot().transaction < first
+    here._commits.commit(here._commits.prepare({"t": pa.table({"a": [0.5]})}))
+    here._commits.publish()
+    assert _values(here) == [0.5, 1.0]
+
+
+def test_two_make_a_table_at_once(tmp_path: Path) -> None:
+    """What was staged before the other's table was there may lack its columns; both files are read."""
+    with lake.open(tmp_path, create=True) as here:
+        first = here._commits.prepare({"t": pa.table({"n": [1], "more": ["x"]})})
+        second = here._commits.prepare({"t": pa.table({"n": [2]})})
+        here._commits.commit(first)
+        here._commits.commit(second)
+        here._commits.publish()
+        rows = here.snapshot().query("SELECT n, more FROM t ORDER BY n").arrow().to_pylist()
+        assert rows == [{"n": 1, "more": "x"}, {"n": 2, "more": None}]
+        number = here._commits.commit(here._commits.prepare({"t": pa.table({"n": [3]})}))
+        assert here._commits._coordinator.view(lambda state: state.tables["t"].schema_number) < number, "no change"
+
+
+def test_a_decision_leaves_only_files_of_the_tables_types() -> None:
+    """Wider without removing all files, or staged before the columns changed: refused by the writer itself."""
+    log_state = LogState(Parameters())
+    log_state.number = 9
+    log_state.tables["t"] = TableState((INT,), 1, 5, {"x": 1, "y": 2})
+    new = (File("n", 1, {"numRecords": 1}),)
+
+    def fits(change: Change, base: int = 5) -> bool:
+        return grows_only(log_state, Decision(f"{base:016x}-{'0' * 32}", {"t": change}))
+
+    both = (RemovedFile("x", 1), RemovedFile("y", 1))
+    assert fits(Change((LONG,), new, both))
+    assert not fits(Change((LONG,), new, both[:1]))
+    assert not fits(Change((LONG,), new))
+    assert fits(Change(None, new))
+    assert not fits(Change(None, new), base=4)
+    assert fits(Change(None, (), both), base=4)
+    assert not fits(Change((Column("a", "byte"),), new))
+
+
+def test_a_delta_table_that_is_not_as_the_log_says_stops_the_applier(here: lake.Lake) -> None:
+    """Somebody else added a file to it: it would be lost with the rewriting."""
+    prepared = here._commits.prepare({"t": pa.table({"a": [0.5]})})
+    here._commits.commit(prepared)
+    folder = Path(here.location) / "tables" / "t"
+    delta = DeltaTable(folder)
+    from deltalake import write_deltalake
+
+    write_deltalake(delta, pa.table({"a": pa.array([9], pa.int32()), "s": ["foreign"]}), mode="append")
+    with pytest.raises(StopError, match="tables/t has columns a in another type than the lake's log says"):
+        here._commits.publish()

@@ -1,0 +1,123 @@
+"""Plans for shards: about 1/n move when partitions are added, and few moves even a skewed fleet out."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from edgewater import limits
+from edgewater.errors import RejectError
+from edgewater.protocol.shard_tables import counting, encode_table, first_table, following, spread
+from stream_jobs.bridge.shards.load_sampling import Sample, rates, sampled
+from stream_jobs.bridge.shards.rebalance_plan import balanced, ratio
+from stream_jobs.cli.shards import shown_shards
+from stream_jobs.kafka_client import LogRecord
+from tests.kit.worker_world import MemoryLog, readings_message
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 2), (2, 3), (3, 4), (4, 6), (8, 9), (16, 20), (100, 101)])
+def test_about_one_in_n_shards_moves_to_added_partitions(before: int, after: int) -> None:
+    """Only to new partitions, and their part of all, within what a ring of 128 points a member scatters."""
+    table = first_table(before)
+    new = spread(table, after, before)
+    moved = [(a, b) for a, b in zip(table.partitions, new.partitions, strict=True) if a != b]
+    assert all(b >= before for _, b in moved)
+    expected = limits.SHARDS * (after - before) / after
+    assert len(moved) <= 1.6 * expected + 6, (len(moved), expected)
+    assert len(moved) >= 0.4 * expected - 2, (len(moved), expected)
+    assert new.number == 2
+
+
+def test_a_table_that_people_changed_stays_as_it_is_elsewhere() -> None:
+    """Adding a partition moves no shard between old ones, though `move` or `balance` put them against the ring."""
+    changed = following(first_table(3), [0] * limits.SHARDS)
+    new = spread(changed, 4, 3)
+    assert set(new.partitions) == {0, 3}
+    assert new.number == 3
+
+
+def test_of_two_tables_with_one_number_the_first_counts() -> None:
+    """And what comes after is numbered on from it."""
+    one = first_table(2)
+    two, other = following(one, [0] * limits.SHARDS), following(one, [1] * limits.SHARDS)
+    three = following(two, [1] * limits.SHARDS)
+    values = [encode_table(table) for table in (one, two, other, one, three)] + [b"nonsense"]
+    assert counting(values) == [one, two, three]
+
+
+@settings(max_examples=15)
+@given(seed=st.integers(0, 2**32), count=st.integers(2, 12))
+def test_a_skewed_fleet_is_evened_out_with_few_moves(seed: int, count: int) -> None:
+    """Loads like a power law over all shards in one partition: the heaviest ends near its part."""
+    generator = random.Random(seed)
+    loads = {shard: generator.paretovariate(1.5) for shard in range(limits.SHARDS)}
+    heaviest = max(loads.values())
+    plan = balanced([0] * limits.SHARDS, loads, [1.0] * count)
+    mean = sum(loads.values()) / count
+    assert plan.ratio_before == pytest.approx(count)
+    assert plan.ratio_after <= max(1.1, 1.1 * heaviest / mean + 0.1)
+    moved = sum(partition != 0 for partition in plan.partitions)
+    assert moved <= limits.SHARDS * (count - 1) / count + 1
+
+
+def test_an_even_fleet_is_left_alone_and_a_hot_shard_moves_alone() -> None:
+    """Nothing moves below the bound; above it the fewest."""
+    even = [shard % 4 for shard in range(limits.SHARDS)]
+    assert balanced(even, dict.fromkeys(range(limits.SHARDS), 5.0), [1.0] * 4).partitions == tuple(even)
+    loads = dict.fromkeys(range(limits.SHARDS), 1.0) | {0: 12.0, 4: 12.0}
+    plan = balanced(even, loads, [1.0] * 4)
+    assert sum(a != b for a, b in zip(even, plan.partitions, strict=True)) == 1
+    assert (round(plan.ratio_before, 2), round(plan.ratio_after, 2)) == (1.24, 1.09)
+
+
+def test_weights_give_partitions_their_part() -> None:
+    """A partition of weight 2 gets twice as much, one of weight 0 nothing."""
+    loads = dict.fromkeys(range(limits.SHARDS), 1.0)
+    plan = balanced([shard % 4 for shard in range(limits.SHARDS)], loads, [1.0, 1.0, 2.0, 0.0])
+    counts = [plan.partitions.count(partition) for partition in range(4)]
+    assert counts[3] == 0
+    assert counts[2] == pytest.approx(128, rel=0.1)
+    assert plan.ratio_after <= 1.1
+    assert ratio(plan.partitions, loads, [1.0, 1.0, 2.0, 0.0]) == plan.ratio_after
+
+
+@pytest.mark.parametrize("weights", [[], [0.0, 0.0], [-1.0, 2.0], [float("nan"), 1.0]])
+def test_weights_that_share_nothing_out(weights: list[float]) -> None:
+    """They are refused, with the values."""
+    with pytest.raises(RejectError, match="partition weights are"):
+        balanced([0], {0: 1.0}, weights)
+
+
+def test_rates_are_over_the_time_since_the_first_sampled_record() -> None:
+    """A partition that has been quiet for long weighs less than one that wrote the same just now."""
+    found = rates([Sample({1: 1000}, 0, 0), Sample({2: 1000}, 9_000, 10_000), Sample({1: 500}, 9_000, 10_000)])
+    assert found == {1: 100.0 + 500.0, 2: 1000.0}
+    assert rates([]) == {}
+
+
+def test_the_last_records_are_sampled() -> None:
+    """Batches count for their device's shard; what has no header for none."""
+
+    class Log(MemoryLog):
+        def read(self, topic: str, partition: int, start: int, end: int):  # type: ignore[no-untyped-def]
+            return (
+                LogRecord(r.offset, r.append_time_ms, None, r.value) for r in super().read("", partition, start, end)
+            )
+
+    log = Log(2)
+    message = readings_message("dev-1", 1)
+    log.append(0, message, b"nonsense", message)
+    sample = sampled(log, 0)
+    assert sample is not None
+    assert list(sample.shard_bytes.values()) == [2 * len(message)]
+    assert sampled(log, 1) is None
+
+
+def test_shards_are_shown_as_people_write_them() -> None:
+    """Ranges and single ones."""
+    assert shown_shards([0, 1, 2, 3, 7, 255]) == "0-3,7,255"
+    assert shown_shards([]) == "-"
+    assert shown_shards(range(256)) == "0-255"

@@ -1,0 +1,153 @@
+"""Several brokers behind the face of one connection."""
+
+from __future__ import annotations
+
+import select
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from edgewater.errors import SettingsError
+from edgewater.protocol.mqtt_url import broker_urls
+from stream_jobs.bridge.broker_pool import Brokers
+from stream_jobs.mqtt_client.connection import MqttConnection
+
+
+class Played:
+    """A connection whose socket and messages the test plays."""
+
+    def __init__(self, url: str, receiver: Callable[[str, bytes], bool]) -> None:
+        self.name, self.state, self.connects = url, "connected", 1
+        self.receiver = receiver
+        self.inbox: list[bytes] = []
+        self.published: list[str] = []
+        self.takes = True
+        self.gave_up = 0
+        self.wants_write = self.unread = False
+        self.ticks = 0
+        self.filters: list[str] = []
+
+    @property
+    def connected(self) -> bool:
+        return self.state == "connected"
+
+    register: Any = MqttConnection.register
+    exchange: Any = MqttConnection.exchange
+
+    def fileno(self) -> int:
+        return int(self.name)
+
+    def read(self, messages_max: int) -> int:
+        while self.inbox and self.receiver("t", self.inbox.pop(0)):
+            pass
+        return 0
+
+    def give_up(self) -> None:
+        self.gave_up += 1
+
+    def tick(self, now_s: float) -> None:
+        self.ticks += 1
+
+    def subscribe(self, filters: list[str]) -> None:
+        self.filters = filters
+
+    def publish(self, topic: str, payload: bytes) -> bool:
+        self.published.append(topic)
+        return self.takes
+
+
+class Bench:
+    """Three played brokers, and what the receiver got from which."""
+
+    def __init__(self) -> None:
+        self.got: list[tuple[int, bytes]] = []
+        self.room = 100
+        self.played: list[Played] = []
+        self.brokers = Brokers(["10", "11", "12"], ["f"], self.receive, self.connect)
+
+    def connect(self, url: str, _filters: list[str], receiver: Callable[[str, bytes], bool]) -> Any:
+        self.played.append(Played(url, receiver))
+        return self.played[-1]
+
+    def receive(self, _topic: str, payload: bytes) -> bool:
+        self.got.append((self.brokers.source, payload))
+        self.room -= 1
+        return self.room > 0
+
+    def exchange(self) -> None:
+        """All sockets are readable."""
+        self.brokers.exchange(dict.fromkeys((10, 11, 12), select.POLLIN), 5, lambda: self.room > 0)
+
+
+def test_the_receiver_knows_which_broker_a_message_came_from() -> None:
+    """So that a device is answered where it said hello."""
+    bench = Bench()
+    for number, played in enumerate(bench.played):
+        played.inbox = [bytes([number])]
+    bench.exchange()
+    assert sorted(bench.got) == [(0, b"\0"), (1, b"\1"), (2, b"\2")]
+
+
+def test_while_there_is_no_room_no_broker_is_read_and_each_comes_first_in_turn() -> None:
+    """Room for one message at a time: none starves the others."""
+    bench = Bench()
+    for played in bench.played:
+        played.inbox = [b"x"] * 100
+    for _ in range(30):
+        bench.room = 1
+        bench.exchange()
+    assert sorted(source for source, _ in bench.got) == [0] * 10 + [1] * 10 + [2] * 10
+    bench.room = 0
+    bench.exchange()
+    assert len(bench.got) == 30
+    assert not any(played.gave_up for played in bench.played), "a message that waits is no end of a connection"
+    bench.brokers.exchange({10: select.POLLRDHUP}, 5, lambda: False)
+    assert bench.played[0].gave_up == 1
+
+
+def test_an_answer_for_a_broker_that_is_away_is_dropped_and_for_a_full_one_kept() -> None:
+    """The device of the first says hello elsewhere; the other waits for the next flush."""
+    bench = Bench()
+    bench.played[1].state = "unreachable"
+    bench.played[2].takes = False
+    assert [bench.brokers.publish(number, "t", b"") for number in range(3)] == [True, True, False]
+    assert [played.published for played in bench.played] == [["t"], [], ["t"]]
+    assert bench.brokers.connected
+    assert bench.brokers.state == "2 of 3 brokers connected"
+
+
+def test_connections_are_kept_alive_while_none_is_made() -> None:
+    """Without a log only those that stand are ticked."""
+    bench = Bench()
+    bench.played[1].state = "unreachable"
+    bench.brokers.tick(0.0, connect=False)
+    assert [played.ticks for played in bench.played] == [1, 0, 1]
+    bench.brokers.subscribe(["g"])
+    assert [played.filters for played in bench.played] == [["g"]] * 3
+
+
+def test_brokers_are_a_list_as_agents_have_it() -> None:
+    """Weights are the agents'; none twice, at most 64."""
+    assert broker_urls("mqtt://a:1;weight=2, mqtt://b") == ["mqtt://a:1", "mqtt://b"]
+    for wrong in ("", "mqtt://a,mqtt://a", ",".join(f"mqtt://h{n}" for n in range(65))):
+        with pytest.raises(SettingsError, match="name 1 to 64"):
+            broker_urls(wrong)
+    with pytest.raises(SettingsError, match="mqtt: endpoint option"):
+        broker_urls("mqtt://a;share=2")
+
+
+def test_a_connection_that_is_made_is_heard_without_room() -> None:
+    """Otherwise its CONNACK waits for as long as the log is away."""
+    bench = Bench()
+    first = bench.played[0]
+    first.state = "connecting"
+    wanted: dict[int, int] = {}
+
+    class Poll:
+        def register(self, number: int, events: int) -> None:
+            wanted[number] = events
+
+    bench.brokers.register(Poll(), reading=False)  # type: ignore[arg-type]
+    assert wanted.pop(first.fileno()) & select.POLLIN
+    assert not any(events & select.POLLIN for events in wanted.values())

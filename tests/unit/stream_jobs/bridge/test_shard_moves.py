@@ -1,0 +1,164 @@
+"""What is due of a moving shard, and where its records go, from tables and deduplicates alone."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from edgewater import limits
+from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.names import new_epoch
+from edgewater.protocol.shard_tables import Table, first_table, following
+from edgewater.protocol.sharding import shard_of
+from edgewater.protocol.wire import Kind, decode_header, encode_batch, encode_close, message_header
+from stream_jobs.bridge.shard_mover import too_large
+from stream_jobs.bridge.shard_moves import MARKER_BYTES_MAX, Due, Handover, Moves, handovers, next_due, owner
+
+SHARD = shard_of("dev-1")
+
+
+def _tables(*places: int) -> list[Table]:
+    """SHARD in these partitions, one table after the other; every other shard stays in 0."""
+    found = [Table(1, 1, tuple(places[0] if shard == SHARD else 0 for shard in range(limits.SHARDS)))]
+    for place in places[1:]:
+        found.append(following(found[-1], [place if s == SHARD else 0 for s in range(limits.SHARDS)]))
+    return found
+
+
+def _dedups(tables: list[Table], count: int = 3) -> dict[int, PartitionDedup]:
+    return {number: PartitionDedup(number, tables[0].partitions) for number in range(count)}
+
+
+def _land(dedups: dict[int, PartitionDedup], due: Due) -> None:
+    header, body = decode_header(due.message)
+    dedups[due.partition].apply(dedups[due.partition].next_offset, 0, header, bytes(body))
+
+
+def test_only_tables_that_move_the_shard_are_handovers() -> None:
+    """With the number of the table by which it goes."""
+    assert handovers(_tables(0, 0, 1, 1, 0), SHARD) == [Handover(3, 0, 1), Handover(5, 1, 0)]
+    assert handovers([first_table(3)], SHARD) == []
+
+
+def test_pending_tables_are_gone_through_in_order() -> None:
+    """OUT 0, IN 1, OUT 1, IN 2, OUT 2, IN 0; between OUT and IN nobody owns it."""
+    tables = _tables(0, 1, 2, 0)
+    dedups, path = _dedups(tables), handovers(tables, SHARD)
+    seen = []
+    while (due := next_due(SHARD, path, dedups)) is not None:
+        seen.append((due.kind, due.partition, due.number, owner(SHARD, 0, path, dedups)))
+        _land(dedups, due)
+    assert seen == [
+        (Kind.OUT, 0, 2, 0), (Kind.IN, 1, 2, None), (Kind.OUT, 1, 3, 1), (Kind.IN, 2, 3, None),
+        (Kind.OUT, 2, 4, 2), (Kind.IN, 0, 4, None),
+    ]  # fmt: skip
+    assert owner(SHARD, 0, path, dedups) == 0
+
+
+def test_a_partition_that_is_not_taken_up_is_waited_for() -> None:
+    """Neither a marker nor an owner can be known."""
+    tables = _tables(0, 1)
+    dedups, path = _dedups(tables), handovers(tables, SHARD)
+    del dedups[1]
+    assert next_due(SHARD, path, dedups) is None
+    assert owner(SHARD, 0, path, dedups) is None
+    moves = Moves()
+    moves.follow(tables)
+    assert moves.due(dedups, lambda _: True) == []
+    assert moves.pending == {SHARD}
+    dedups = _dedups(tables)
+    assert [due.kind for due in moves.due(dedups, lambda _: True)] == [Kind.OUT]
+
+
+def test_a_lost_out_is_written_again_and_the_later_owner_counts() -> None:
+    """The old partition's log was rewound: both own the shard, records go to the later one."""
+    tables = _tables(0, 1)
+    dedups, path = _dedups(tables), handovers(tables, SHARD)
+    for _ in range(2):
+        due = next_due(SHARD, path, dedups)
+        assert due is not None
+        _land(dedups, due)
+    dedups[0] = PartitionDedup(0, tables[0].partitions)
+    assert owner(SHARD, 0, path, dedups) == 1
+    due = next_due(SHARD, path, dedups)
+    assert due is not None
+    assert (due.kind, due.partition) == (Kind.OUT, 0)
+    _land(dedups, due)
+    assert next_due(SHARD, path, dedups) is None
+
+
+def test_one_marker_of_a_shard_is_under_way_at_once_and_only_by_who_serves_it() -> None:
+    """Until it is settled."""
+    tables = _tables(0, 1)
+    dedups, moves = _dedups(tables), Moves()
+    moves.follow(tables)
+    assert moves.due(dedups, lambda _: False) == []
+    assert len(moves.due(dedups, lambda _: True)) == 1
+    assert moves.due(dedups, lambda _: True) == []
+    moves.settled(SHARD)
+    assert len(moves.due(dedups, lambda _: True)) == 1
+
+
+def _opened(dedup: PartitionDedup, device: str, count: int) -> None:
+    """The device was switched on that often, every ten minutes, and is now off."""
+    lot = random.Random(device)
+    for start in range(count):
+        at_s = 1_790_000_000 + start * 600 + lot.randrange(9)
+        epoch = new_epoch(at_s * 1_000_000, lot.getrandbits(32), 0)
+        one = encode_batch(b"", device=device, epoch=epoch, seq=1, rows=1, stream="s")
+        for message in (one, encode_close(device=device, epoch=epoch, seq_last=1)):
+            dedup.apply(dedup.next_offset, at_s * 1000 + lot.randrange(900), message_header(message))
+
+
+@pytest.mark.slow
+def test_a_shard_of_devices_that_are_switched_on_all_day_moves() -> None:
+    """Four of them, each with the openings of thirty days: 345 KB of state, which IN carries compressed."""
+    tables = _tables(0, 1)
+    dedups, path = _dedups(tables), handovers(tables, SHARD)
+    names = [name for name in (f"solar-{n}" for n in range(5000)) if shard_of(name) == SHARD][:4]
+    for name in names:
+        _opened(dedups[0], name, 4320)
+    state = dedups[0].shard_state(SHARD)
+    while (due := next_due(SHARD, path, dedups)) is not None:
+        assert 0 < due.in_bytes < MARKER_BYTES_MAX / 3
+        _land(dedups, due)
+    assert len(state) > 340_000
+    assert dedups[1].owns_shard(SHARD)
+    assert dedups[1].shard_state(SHARD) == state
+
+
+def test_a_shard_that_is_too_large_is_not_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """IN could not carry it, so OUT is not written; it is told once, and looked at again when something changes."""
+    monkeypatch.setattr("stream_jobs.bridge.shard_moves.MARKER_BYTES_MAX", 1000)
+    tables = _tables(0, 1)
+    dedups, moves = _dedups(tables), Moves()
+    moves.follow(tables)
+    _opened(dedups[0], "dev-1", 100)
+    (due,) = moves.due(dedups, lambda _: True)
+    assert due.message == b""
+    assert due.in_bytes > 1000
+    assert "stays in partition 0" in too_large(due)
+    assert moves.due(dedups, lambda _: True) == []
+    moves.changed()
+    assert len(moves.due(dedups, lambda _: True)) == 1
+
+
+def test_a_shard_that_grew_before_a_late_out_stops_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A bridge was paused with OUT under way. There is room for a quarter more; beyond that it is an alarm."""
+    tables = _tables(0, 1)
+    dedups, path = _dedups(tables), handovers(tables, SHARD)
+    _opened(dedups[0], "dev-1", 100)
+    out = next_due(SHARD, path, dedups)
+    assert out is not None
+    monkeypatch.setattr("stream_jobs.bridge.shard_moves.MARKER_BYTES_MAX", out.in_bytes)
+    _opened(dedups[0], "dev-1", 120)
+    _land(dedups, out)
+    came = next_due(SHARD, path, dedups)
+    assert came is not None
+    assert (came.kind, bool(came.message)) == (Kind.IN, True)
+    monkeypatch.setattr("edgewater.limits.LOG_RECORD_BYTES_MAX", out.in_bytes)
+    came = next_due(SHARD, path, dedups)
+    assert came is not None
+    assert (came.kind, came.message) == (Kind.IN, b"")
+    assert "does not come to partition 1" in too_large(came)

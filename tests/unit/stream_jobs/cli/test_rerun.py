@@ -1,0 +1,131 @@
+"""`edgewater jobs rerun`: the past by a changed job, beside the job that runs."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+import lake
+from edgewater.cli.main import main
+from edgewater.errors import RetryError
+from edgewater.system.clock import SystemClock
+from lake.commits import open_commits
+from stream_jobs.jobs.loader import load_job
+from stream_jobs.stateful import incremental_reader
+from stream_jobs.stateful.backfill import Past
+from stream_jobs.stateful.runner import Follower
+from tests.property.test_following import FIRST, table_of
+
+JOB = """
+from edgewater import Job
+job = Job("sums")
+@job.step(stream="readings", table="sums", key="device", state={"sum": 0})
+def sums(row, state):
+    state["sum"] += STEP
+    return RESULT
+"""
+
+
+class World:
+    """A job that counts the rows of three days, and whose file counts in tens since."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.file, self.seq = folder, folder / "sums.py", 0
+        self.lake = open_commits(folder, create=True)
+        self.change(1)
+        self.send(0, 1, 2)
+        self.change(10)
+        self.lake.close()
+
+    def change(self, step, result="state"):
+        self.file.write_text(JOB.replace("STEP", str(step)).replace("RESULT", result))
+        self.job = load_job(self.file)
+        self.follower = Follower(self.lake, self.job, SystemClock())
+
+    def send(self, *days, device="a"):
+        self.seq += 1
+        rows = [{"ts": FIRST + timedelta(n), "device": device, "epoch": 1, "seq": self.seq, "row": n} for n in days]
+        self.lake.write({"readings": table_of(rows)})
+        try:
+            self.follower.look()
+        except RetryError:
+            self.follower.look()
+
+    def past(self, since=None, version="1"):
+        return Past(self.lake, self.job, version, self.folder / "notes", since)
+
+    def column(self, sql="SELECT sum FROM sums ORDER BY device, ts"):
+        return self.lake.snapshot().query(sql).arrow()[0].to_pylist()
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> World:
+    """Fresh."""
+    return World(tmp_path)
+
+
+@pytest.mark.slow
+def test_the_difference_first_and_then_from_a_day_on(world, capsys) -> None:
+    """The running job goes on with the new memory."""
+    command = ["jobs", "rerun", str(world.file), "--dir", str(world.folder), "--from", "2026-01-02"]
+    assert main([*command, "--diff"]) == 0
+    assert capsys.readouterr().out.startswith("sums: 2 rows go, 2 come\n")
+    assert world.column() == [1, 2, 3]
+    assert main(command) == 0
+    world.send(3)
+    assert world.column() == [1, 20, 30, 40]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("since", "first"), [(None, 10), (FIRST + timedelta(1), 1)])
+def test_rows_that_come_meanwhile(world, since, first) -> None:
+    """Count once, also those of a new device."""
+    past = world.past(since)
+    past.compute()
+    world.send(3)
+    world.send(0, 3, device="b")
+    past.replace()
+    world.send(4)
+    assert world.column() == [first, 20, 30, 40, 50, 10, 20]
+
+
+def test_it_goes_on_where_it_was_ended(world, monkeypatch) -> None:
+    """Behind a torn note too, and not for another job."""
+
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(incremental_reader, "_BATCH_ROWS", 2)
+    with pytest.raises(KeyboardInterrupt):
+        world.past().compute(interrupt)
+    with (world.folder / "notes").open("ab") as notes:
+        notes.write(b"\0\0\0\x09torn...")
+    past, told = world.past(), []
+    past.compute(told.append)
+    past.replace()
+    assert (told, world.column()) == ([3], [10, 20, 30])
+    assert (world.past().rows, world.past(version="2").rows) == (3, 0)
+
+
+@pytest.mark.slow
+def test_results_of_deleted_rows_stay(world) -> None:
+    """When a late row takes its key back to the beginning, and in a rerun."""
+    with lake.open(world.folder) as here, here.transaction() as change:
+        change.delete("readings", '"row" = 0')
+    world.send(1)
+    assert world.column("SELECT sum FROM sums ORDER BY 1") == [1, 10, 20, 30]
+    past = world.past()
+    past.compute()
+    past.replace()
+    assert world.column("SELECT sum FROM sums ORDER BY 1") == [1, 10, 20, 30]
+
+
+def test_results_of_several_shapes(world) -> None:
+    """A column that the first has not is kept; what the table cannot take is a dead letter."""
+    world.change(1, '[{"sum": 4}, {"sum": 5, "note": "kept"}, {"sum": "many"}]')
+    world.send(3)
+    assert world.column("SELECT note FROM sums WHERE sum > 3 ORDER BY sum") == [None, "kept"]
+    (reason,) = world.column("SELECT reason FROM dead_letters")
+    assert reason.startswith("table sums does not take this result")

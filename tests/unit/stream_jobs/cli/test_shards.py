@@ -1,0 +1,185 @@
+"""`edgewater shards` on a log in memory: what it shows, what it writes, what it refuses and why."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from edgewater import limits
+from edgewater.cli.main import main
+from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.shard_tables import Table, encode_table, first_table, following
+from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
+from stream_jobs import kafka_client
+from stream_jobs.checkpoints.restore import header_of
+from tests.kit.worker_world import readings_message
+
+PARTITIONS = 3
+
+
+class Log:
+    """Client and producer at once; `race` is written just before our table."""
+
+    def __init__(self) -> None:
+        self.count = PARTITIONS
+        self.records: dict[tuple[str, int], list[bytes]] = {(LOG_TABLES, 0): [encode_table(first_table(PARTITIONS))]}
+        self.race: Table | None = None
+
+    def connect(self, *_: Any, **__: Any) -> Log:
+        """As LogClient and LogProducer are made."""
+        return self
+
+    def all_tables(self) -> list[Table]:
+        """Those that count."""
+        from edgewater.protocol.shard_tables import counting
+
+        return counting(self.records[LOG_TABLES, 0])
+
+    def write_table(self, table: Table, producer: object) -> bool:
+        """After `race`, where there is one."""
+        for each in filter(None, (self.race, table)):
+            self.records[LOG_TABLES, 0].append(encode_table(each))
+        return self.all_tables()[table.number - 1] == table
+
+    def add_partitions(self, count: int) -> None:
+        """At once."""
+        self.count = count
+
+    def partition_count(self, topic: str) -> int:
+        """Now."""
+        return self.count
+
+    def topic_id(self, topic: str) -> str:
+        """One."""
+        return "one"
+
+    def offsets(self, topic: str, partition: int) -> tuple[int, int]:
+        """From 0 on."""
+        return 0, len(self.records.get((topic, partition), ()))
+
+    def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[kafka_client.LogRecord]:
+        """A second apart."""
+        for offset in range(start, end):
+            value = self.records[topic, partition][offset]
+            yield kafka_client.LogRecord(offset, 1000 * offset, None, value)
+
+    def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
+        """At the end."""
+        self.records.setdefault((topic, partition), []).append(value)
+        return len(self.records[topic, partition]) - 1
+
+    def close(self, timeout_s: float = 0.0) -> None:
+        """Nothing."""
+
+    def dedup(self, partition: int) -> PartitionDedup:
+        """Of all records."""
+        dedup = PartitionDedup(partition, first_table(PARTITIONS).partitions)
+        for offset, value in enumerate(self.records.get((LOG_BATCHES, partition), ())):
+            header, body = header_of(value)
+            dedup.apply(offset, 0, header, bytes(body))
+        return dedup
+
+
+@pytest.fixture
+def log(monkeypatch: pytest.MonkeyPatch) -> Log:
+    """In place of the clients."""
+    made = Log()
+    monkeypatch.setattr(kafka_client, "LogClient", made.connect)
+    monkeypatch.setattr(kafka_client, "LogProducer", made.connect)
+    return made
+
+
+def test_the_status_shows_every_partition(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
+    """Table, shards, load, and how uneven it is."""
+    log.append_now(LOG_BATCHES, 1, None, readings_message("dev-1", 1))
+    assert main(["shards", "status"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[0] == "shard table 1, 3 partitions, 0 shards to be moved: -"
+    assert [line.split()[0] for line in lines[2:5]] == ["0", "1", "2"]
+    assert sum(int(line.split()[1]) for line in lines[2:5]) == limits.SHARDS
+    assert lines[5] == "the heaviest partition has 3.00 times the mean load"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        (["move", "1", "--to", "3"], "there is no partition 3; there are 0 to 2"),
+        (["move", "300", "--to", "0"], "shards are 0 to 255"),
+        (["add-partitions", "2"], "the log has 3 partitions, more than 2; partitions are never taken away"),
+        (["add-partitions", "1001"], "1001"),
+        (["balance", "--weights", "1,1"], "2 numbers, the log has 3 partitions"),
+        (["balance", "--weights", "1,x,1"], "write one number for each partition"),
+        (["balance"], "no batches yet"),
+        (["status", "--dir", "nowhere"], "no log runs in nowhere"),
+    ],
+)
+def test_what_cannot_be_is_refused(
+    log: Log, capsys: pytest.CaptureFixture[str], arguments: list[str], text: str
+) -> None:
+    """With the number, the bound, and what to do; nothing is written."""
+    assert main(["shards", *arguments]) == 1
+    assert text in capsys.readouterr().err
+    assert len(log.all_tables()) == 1
+    assert log.count == PARTITIONS
+
+
+def test_a_dry_run_writes_nothing(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
+    """It shows what would move, and from where."""
+    assert main(["shards", "add-partitions", "4", "--dry-run"]) == 0
+    output = capsys.readouterr().out
+    assert "of 256 shards move" in output
+    assert "partition 0 -> 3: " in output
+    assert (len(log.all_tables()), log.count) == (1, PARTITIONS)
+
+
+def test_finish_moves_what_no_bridge_moves(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
+    """A table is written and waited for in vain, then `finish` writes all markers; the next wait is over at once."""
+    assert main(["shards", "add-partitions", "4", "--timeout-s", "0"]) == 1
+    assert "are not moved after 0 s" in capsys.readouterr().err
+    wanted = log.all_tables()[1].partitions
+    assert main(["shards", "finish"]) == 0
+    dedups = [log.dedup(partition) for partition in range(4)]
+    assert all(dedups[wanted[shard]].owns_shard(shard) for shard in range(limits.SHARDS))
+    assert sum(dedup.owns_shard(shard) for dedup in dedups for shard in range(limits.SHARDS)) == limits.SHARDS
+    capsys.readouterr()
+    assert main(["shards", "add-partitions", "4"]) == 0
+    assert capsys.readouterr().out == "nothing to move; shard table 2 stays\n"
+
+
+def test_partitions_that_were_added_before_a_kill_are_used(log: Log) -> None:
+    """The topics have four partitions and no table names the fourth: the same command goes on."""
+    log.add_partitions(4)
+    assert main(["shards", "add-partitions", "4", "--no-wait"]) == 0
+    assert 3 in log.all_tables()[1].partitions
+
+
+def test_somebody_else_was_faster(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
+    """The other table counts, and one is told."""
+    log.race = following(first_table(PARTITIONS), [0] * limits.SHARDS)
+    assert main(["shards", "move", "0-255", "--to", "1", "--no-wait"]) == 1
+    assert "somebody else wrote shard table 2 just now" in capsys.readouterr().err
+    assert log.all_tables()[-1] == log.race
+
+
+@pytest.mark.slow
+def test_several_pending_tables_are_gone_through_in_order(log: Log) -> None:
+    """A log of many tables is moved through all of them, one handover at a time."""
+    table = first_table(PARTITIONS)
+    for partition in (2, 0, 1):
+        table = following(table, [partition] * limits.SHARDS)
+        log.records[LOG_TABLES, 0].append(encode_table(table))
+    assert main(["shards", "finish"]) == 0
+    assert all(log.dedup(1).owns_shard(shard) for shard in range(limits.SHARDS))
+
+
+def test_no_table_is_written_where_some_are_missing(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
+    """Its number would be one that markers in the log have already, by a table that was lost."""
+    assert main(["shards", "add-partitions", "4", "--timeout-s", "0"]) == 1
+    assert main(["shards", "finish"]) == 0
+    del log.records[LOG_TABLES, 0][1:]
+    capsys.readouterr()
+    assert main(["shards", "move", "0-9", "--to", "0", "--no-wait"]) == 1
+    assert "markers of tables after 1 are in the log, so its shard tables were truncated" in capsys.readouterr().err
+    assert len(log.all_tables()) == 1

@@ -1,0 +1,130 @@
+"""`edgewater worker run`: its options and how its log reads."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from kafka.errors import KafkaError
+
+from edgewater.errors import EdgewaterError, SettingsError, StopError
+from edgewater.settings.loading import flags_from, load
+from stream_jobs.cli import worker
+from stream_jobs.cli.service_commands import add_worker_commands
+from stream_jobs.worker import process as worker_process
+from stream_jobs.worker.library_logs import OneLine
+from stream_jobs.worker.record_buffer import Record
+from stream_jobs.worker.settings import WorkerSettings
+
+
+def test_options_are_the_settings() -> None:
+    """Every setting is an option; numbers out of bounds are named with the bound."""
+    parser = argparse.ArgumentParser()
+    add_worker_commands(parser)
+    arguments = parser.parse_args(
+        ["run", "--bootstrap-servers", "h:1", "--lake", "l", "--run-dir", "r", "--session-timeout-s", "2"]
+    )
+    settings = load(WorkerSettings, "worker", flags=flags_from(arguments, WorkerSettings), environment={})
+    assert (settings.bootstrap_servers, settings.lake, settings.session_timeout_s) == ("h:1", "l", 2.0)
+    with pytest.raises(SettingsError, match="commit-interval-s"):
+        load(WorkerSettings, "worker", flags={"commit_interval_s": "0"}, environment={})
+
+
+def record(name: str, error: Exception | None = None) -> logging.LogRecord:
+    """A record as a library logs it."""
+    info = (type(error), error, None) if error else None
+    return logging.LogRecord(name, logging.ERROR, "", 0, "Commit\nOffsets %s", ("x",), info)
+
+
+def test_libraries_log_one_line_and_not_every_attempt() -> None:
+    """Tracebacks and tables of libraries become one line, a second one soon after is left out; ours pass untouched."""
+    one_line = OneLine()
+    first = record("aiokafka.consumer", OSError("refused"))
+    assert one_line.filter(first)
+    assert first.getMessage() == "Commit Offsets x (OSError: refused)"
+    assert first.exc_info is None
+    assert not one_line.filter(record("aiokafka.consumer"))
+    assert one_line.filter(record("aiokafka.other"))
+    ours = record("edgewater.worker")
+    assert one_line.filter(ours)
+    assert ours.getMessage() == "Commit\nOffsets x"
+
+
+def test_a_task_that_swallows_its_cancellation_does_not_keep_the_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+    """aiokafka's do, when it comes while they connect: the worker ends all the same, with its status."""
+    monkeypatch.setattr(worker_process, "_CANCEL_TIMEOUT_S", 0.05)
+    swallowed: list[bool] = []
+    tasks: list[asyncio.Task[None]] = []
+
+    async def stubborn() -> None:
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            swallowed.append(True)
+        await asyncio.Event().wait()
+
+    async def work() -> int:
+        tasks.append(asyncio.create_task(stubborn()))
+        await asyncio.sleep(0)
+        return 3
+
+    assert worker_process._run(work()) == 3
+    assert swallowed == [True]
+    loop = tasks[0].get_loop()
+    tasks[0].cancel()
+    loop.run_until_complete(asyncio.wait(tasks))
+    loop.close()
+
+
+@pytest.mark.parametrize(
+    ("error", "status"),
+    [(StopError("no consumer"), 1), (OSError("refused"), 1), (KafkaError("gone"), 1), (ValueError("a bug"), 70)],
+)
+@pytest.mark.parametrize("place", ["steps", "taker"])
+def test_a_fault_of_edgewater_has_a_status_of_its_own(
+    monkeypatch: pytest.MonkeyPatch, error: Exception, status: int, place: str
+) -> None:
+    """Where a supervisor may just start again it is 1; an unexpected error is 70, also when Faust has wrapped it."""
+
+    class Service(AsyncMock):
+        """Steps fail, or taking a record does."""
+
+        async def run(self) -> None:
+            """For ever, or to the error."""
+            if place == "steps":
+                raise error
+            await asyncio.Event().wait()
+
+        async def offer(self, _record: object) -> None:
+            """Fails."""
+            raise error
+
+    class Source(AsyncMock):
+        """Faust, which makes a StopError of everything."""
+
+        async def run(self) -> None:
+            """One record."""
+            try:
+                await taker.offer(Record(0, 0, 0, b""))
+            except (EdgewaterError, OSError, KafkaError, ValueError) as found:
+                raise StopError(str(found)) from None
+
+    taker = worker_process._Taker(Service())
+    source = AsyncMock() if place == "steps" else Source()
+    source.run = source.run if place == "taker" else asyncio.Event().wait
+    process = worker_process._Process(WorkerSettings(), Mock())
+    monkeypatch.setattr(process, "_topics", AsyncMock(return_value=True))
+    monkeypatch.setattr(process, "_parts", lambda: (taker._service, source, taker, None, None, None))
+    monkeypatch.setattr(process, "_watch_orphans", lambda _: asyncio.Event().wait())
+    assert asyncio.run(process.run()) == status
+
+
+def test_the_module_takes_what_the_command_takes(capsys: pytest.CaptureFixture[str]) -> None:
+    """`python -m stream_jobs.worker` is `edgewater worker run`."""
+    with pytest.raises(SystemExit) as ended:
+        worker.main(["--help"])
+    assert ended.value.code == 0
+    assert "--lake" in capsys.readouterr().out

@@ -1,0 +1,236 @@
+"""`edgewater dead-letters replay`: what was put aside lands as if nothing had ever been wrong, once, or stays."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import lake
+from edgewater.cli import main as cli
+from edgewater.limits import EPOCH_FORGET_AFTER_S
+from edgewater.protocol.dead_letter_records import encode_dead_letter
+from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.wire import encode_close
+from edgewater.system.clock import SystemClock
+from lake.commits import open_commits
+from stream_jobs.jobs.append_buffer import Appends
+from stream_jobs.jobs.default_job import job as default_job
+from stream_jobs.jobs.job import Job
+from stream_jobs.jobs.loader import load_job
+from stream_jobs.stateful.runner import Follower
+from stream_jobs.worker.record_buffer import Record
+from stream_jobs.worker.step import Phases, run_step
+from tests.kit.worker_world import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of
+
+_JOB = """
+import pyarrow.compute as pc
+from stream_jobs import Job
+
+job = Job("alerts")
+
+@job.step(stream="readings", table="alerts")
+def high(rows):
+    return rows.filter(pc.greater(rows["value"], {limit})).select(["device", "seq", "value"])
+
+@job.step(stream="readings", table="seen")
+def seen(rows):
+    return rows.select(["device", "seq"])
+"""
+_MAPPINGS = """
+[[mappings]]
+name = "plugs"
+topic = "tele/+/SENSOR"
+device = "{1}"
+"""
+
+
+class World:
+    """A directory with a lake, filled by steps of workers."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.lake = lake.open(folder / "lake", create=True)
+
+    def land(self, records: Sequence[Record], *jobs: Job) -> None:
+        """As the worker of each job does; in one transaction each."""
+        for job in jobs:
+            result = run_step(job, {0: PartitionDedup(0, ALL_MINE)}, {0: records}, Phases(), Appends(self.lake.check))
+            self.lake.commit(result.appends)
+        # Else the replay would wait for us to make its transaction visible.
+        self.lake.close()
+
+    def job(self, limit: str) -> Path:
+        """The file of a job whose step `high` compares with `limit`."""
+        file = self.folder / "alerts.py"
+        file.write_text(_JOB.format(limit=limit))
+        return file
+
+    def replay(self, *options: str | Path) -> int:
+        """The command's exit status."""
+        return cli.main(["dead-letters", "replay", "--dir", str(self.folder), *map(str, options)])
+
+    def rows(self, table: str) -> list[dict[str, Any]]:
+        """In order, without what differs from one landing to the next."""
+        found = self.lake.query(f'SELECT * FROM "{table}"').arrow().to_pylist()
+        return sorted(found, key=repr)
+
+    def letters(self) -> int:
+        """How many dead letters there are."""
+        return len(self.rows("dead_letters"))
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> World:
+    """An empty lake."""
+    return World(tmp_path)
+
+
+def _messages(count: int) -> list[bytes]:
+    return [readings_message("pi", seq) for seq in range(1, count + 1)]
+
+
+@pytest.mark.slow
+def test_the_step_that_failed_runs_again(world: World, capsys: pytest.CaptureFixture[str]) -> None:
+    """Only that one: the job's other tables have the batch already. Replayed twice it lands once."""
+    records = records_of(0, _messages(3))
+    world.land(records, default_job, load_job(world.job('"much"')))
+    assert (world.letters(), len(world.rows("seen"))) == (3, 9)
+    assert world.replay("--job", "alerts", "--jobs", world.job('"much"')) == 1
+    assert "3 dead letters stayed:" in capsys.readouterr().out
+    assert world.letters() == 3
+
+    fixed = world.job("50")
+    assert world.replay("--job", "alerts", "--jobs", fixed, "--dry-run") == 0
+    assert "3 dead letters would be written: " in capsys.readouterr().out
+    assert world.letters() == 3
+    for _ in range(2):
+        assert world.replay("--all", "--jobs", fixed) == 0
+    high = sorted((row["seq"], row["value"]) for row in world.rows("readings") if row["value"] > 50)
+    assert sorted((row["seq"], row["value"]) for row in world.rows("alerts")) == high
+    assert (world.letters(), len(world.rows("seen")), len(world.rows("readings"))) == (0, 9, 9)
+
+
+@pytest.mark.slow
+def test_a_step_with_a_memory_gets_older_rows_by_a_rerun(world: World, capsys: pytest.CaptureFixture[str]) -> None:
+    """The second of three batches was put aside, and the step has read the third: the command says what to do."""
+    (file := world.folder / "counting.py").write_text(COUNTING_JOB)
+    messages = [*_messages(3), encode_close(device="pi", epoch=epoch(), seq_last=3)]
+    again = Record(0, 4, NOW_US // 1000 + 2 * EPOCH_FORGET_AFTER_S * 1000, messages[1])
+    world.land([*records_of(0, messages), again], default_job)
+    with world.lake as here, here.transaction() as change:
+        change.delete("readings", "seq = 2")
+    with open_commits(world.folder / "lake") as commits:
+        Follower(commits, load_job(file), SystemClock()).look()
+    assert (world.letters(), len(world.rows("counts"))) == (1, 6)
+    assert world.replay("--all") == 0
+    said = capsys.readouterr().out
+    assert "counting may pass these rows by: `edgewater jobs rerun`" in said
+    assert "for want of --jobs" not in said
+    assert cli.main(["jobs", "rerun", str(file), "--dir", str(world.folder)]) == 0
+    assert sorted(row["rows"] for row in world.rows("counts")) == [*range(1, 10)]
+
+
+def test_where_there_is_none_nothing_is_replayed(world: World, capsys: pytest.CaptureFixture[str]) -> None:
+    """Which is said, and no failure."""
+    assert world.replay("--all") == 0
+    assert capsys.readouterr().out == "there are no dead letters of these\n"
+
+
+def test_without_its_job_a_letter_stays(world: World, capsys: pytest.CaptureFixture[str]) -> None:
+    """And says whose file is needed; also when the job has lost the step."""
+    world.land(records_of(0, _messages(1)), load_job(world.job('"much"')))
+    assert world.replay("edgewater.batches/0/0") == 1
+    assert "edgewater.batches/0/0  job alerts put it aside; name its file with --jobs" in capsys.readouterr().out
+    file = world.job("50")
+    file.write_text(file.read_text().replace("def high", "def above"))
+    assert world.replay("edgewater.batches/0/0", "--jobs", file) == 1
+    assert "the job has no such step now" in capsys.readouterr().out
+    assert world.letters() == 1
+
+
+def test_an_old_copys_rows_land_where_they_are_new(world: World, capsys: pytest.CaptureFixture[str]) -> None:
+    """An epoch was closed and forgotten, and an old image of the spool sends: what had been written does not come
+    again, what nobody had does, once, whatever the device sent twice."""
+    first, second, third = _messages(3)
+    day_ms = 86_400_000
+    close = encode_close(device="pi", epoch=epoch(), seq_last=2)
+    start_ms = NOW_US // 1000
+    late_ms = start_ms + EPOCH_FORGET_AFTER_S * 1000 + day_ms
+    messages = [first, second, close, second, third, third]
+    times = [start_ms] * 3 + [late_ms] * 3
+    world.land([Record(0, offset, times[offset], value) for offset, value in enumerate(messages)], default_job)
+    assert (world.letters(), len(world.rows("readings"))) == (3, 6)
+    assert world.replay("--all") == 0
+    out = capsys.readouterr().out
+    assert "1 dead letter written: 3 in readings, 3 in readings_1m" in out
+    assert "2 dead letters had been written before, and went" in out
+    assert sorted({(row["seq"], row["row"]) for row in world.rows("readings")}) == [
+        (seq, row) for seq in (1, 2, 3) for row in range(3)
+    ]
+    assert (world.letters(), len(world.rows("readings"))) == (0, 9)
+
+
+def test_a_message_of_a_foreign_device_goes_through_its_mapping(
+    world: World, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """As it is now: before, it stays, with the mapping's reason."""
+    payload = b'{"power": 12.5, "a.b": 1, "a": {"b": 2}}'
+    value = encode_dead_letter(payload, topic="tele/oven/SENSOR", reason="mapping plugs: no number", time_us=NOW_US)
+    world.land(records_of(0, [value]), default_job)
+    config = world.folder / "edgewater.toml"
+    config.write_text(_MAPPINGS)
+    assert world.replay("--all") == 1
+    assert "mapping plugs put it aside; name the file that has it with --config" in capsys.readouterr().out
+    assert world.replay("--all", "--config", config) == 1
+    assert "mapping plugs: " in capsys.readouterr().out
+    config.write_text(_MAPPINGS + 'fields = ["power"]\n')
+    assert world.replay("--all", "--config", config) == 0
+    (row,) = world.rows("readings")
+    assert (row["device"], row["name"], row["value"], row["function"]) == ("oven", "power", 12.5, "mapping.plugs")
+    assert world.letters() == 0
+
+
+def test_what_nobody_can_read_stays(world: World, capsys: pytest.CaptureFixture[str]) -> None:
+    """Each with its reason: noise in the log, what a bridge refused, what a device put aside itself."""
+    refused = encode_dead_letter(b"noise", topic="edgewater/v1/up/3/pi", reason="not a message", time_us=NOW_US)
+    world.land(records_of(0, [b"noise", refused]), default_job)
+    own = {"payload": [b"x"], "reason": ["no number"], "topic": ["plant.csv:17"], "device": ["pi"], "seq": [1]}
+    world.lake.commit({"dead_letters": pa.table(own)})
+    world.lake.close()
+    assert world.replay("--all") == 1
+    out = capsys.readouterr().out
+    assert "3 dead letters stayed:" in out
+    assert "nobody can read it" in out
+    assert "a bridge refused it" in out
+    assert "from 'plant.csv:17'; put the corrected row into a file of its own" in out
+    assert world.letters() == 3
+
+
+def test_two_at_once_land_a_letter_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second begins while the first is about to decide; one of them finds the letters gone."""
+    world.land(records_of(0, _messages(2)), load_job(world.job('"much"')))
+    fixed = world.job("-1")
+    prepare: Callable[..., Any] = lake.commits.Commits.prepare
+    others: list[int] = []
+
+    def prepare_after_another(here: lake.commits.Commits, *given: Any, **named: Any) -> Any:
+        prepared = prepare(here, *given, **named)
+        if not others:
+            others.append(0)
+            others[0] = world.replay("--all", "--jobs", fixed)
+        return prepared
+
+    monkeypatch.setattr(lake.commits.Commits, "prepare", prepare_after_another)
+    assert (world.replay("--all", "--jobs", fixed), others) == (0, [0])
+    assert (world.letters(), len(world.rows("alerts"))) == (0, 6)
+
+
+def test_which_letters_must_be_said(world: World, capsys: pytest.CaptureFixture[str]) -> None:
+    """Nothing is replayed by chance."""
+    for options in ([], ["--all", "--job", "alerts"], ["edgewater.batches/0/0", "--all"]):
+        assert world.replay(*options) == 1
+        assert "say which: ids, or --device, --job and --since, or --all" in capsys.readouterr().err

@@ -1,0 +1,164 @@
+"""Steps with a memory: what may be declared, what a function gets and may return, and what is remembered."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from edgewater import Job
+from edgewater.errors import RejectError
+from edgewater.testing import JobKit
+from stream_jobs.jobs.keyed_state import EARLIER_MAX, Found, Memory, seconds_of
+
+FIRST = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+def job(function: Any, **options: Any) -> Job:
+    """With `function` as its only step."""
+    made = Job("peaks")
+    made.step(**{"stream": "readings", "table": "peaks", "key": "device", "state": {"last": None}} | options)(function)
+    return made
+
+
+def rows(*values: float, every_s: float = 10, seq: int = 1) -> list[dict[str, Any]]:
+    """One device's readings, one after the other."""
+    return [
+        {
+            "ts": FIRST + timedelta(seconds=every_s * n), "device": "d", "epoch": 1, "seq": seq + n, "row": 0,
+            "name": "t", "value": value,
+        }
+        for n, value in enumerate(values)
+    ]  # fmt: skip
+
+
+class TestDeclaring:
+    def test_a_function_that_takes_one_argument(self) -> None:
+        """It gets two."""
+
+        def one(row: Any) -> None:
+            """Of a row."""
+
+        with pytest.raises(RejectError, match=r"has key=.*`def one\(row, state\):`"):
+            job(one)
+
+    def test_a_state_of_nobody(self) -> None:
+        """With the next step."""
+        with pytest.raises(RejectError, match='key="device"'):
+            job(lambda row, state: None, key=())
+
+    def test_a_key_that_is_no_column(self) -> None:
+        """Of a stream that is known."""
+        with pytest.raises(RejectError, match="no column 'site'"):
+            job(lambda row, state: None, key="site")
+
+    @pytest.mark.parametrize(
+        ("text", "seconds"), [("90 days", 7_776_000), ("10 min", 600), ("1.5 h", 5400), (timedelta(seconds=3), 3)]
+    )
+    def test_durations(self, text: Any, seconds: float) -> None:
+        """As people write them."""
+        assert seconds_of(text) == seconds
+        with pytest.raises(RejectError, match="90 days"):
+            seconds_of("soon")
+
+
+class TestResults:
+    def test_columns_that_are_not_named_are_added(self) -> None:
+        """The row's time and key; what the function says itself counts."""
+
+        def last(row: Any, state: Any) -> Any:
+            before, state["last"] = state["last"], row["value"]
+            return None if before is None else [{"by": row["value"] - before}, {"by": 0.0, "ts": FIRST}]
+
+        kit = JobKit(job(last))
+        kit.feed("readings", rows(1, 4))
+        found = kit.tables["peaks"].to_pylist()
+        assert [(row["by"], row["ts"], row["device"]) for row in found] == [
+            (3, FIRST + timedelta(seconds=10), "d"), (0, FIRST, "d"),
+        ]  # fmt: skip
+
+    @pytest.mark.parametrize(
+        ("function", "why"),
+        [
+            (lambda row, state: 1 / 0, "ZeroDivisionError"),
+            (lambda row, state: 3, "return a dict column -> value"),
+            (lambda row, state: state.update(lsat=1), "no field 'lsat'; it declares last"),
+            (lambda row, state: state.update(last="x" * 70_000), "bytes of a key's state"),
+            (lambda row, state: state.update(last={1.5}), "state['last'] has a set, which cannot be remembered"),
+            (lambda row, state: state.update(last=[{"for": row["ts"] - FIRST}]), "has a timedelta"),
+            (lambda row, state: state.update(last={FIRST.date(): 1}), "has a date"),
+            (lambda row, state: state.update(last=FIRST.replace(tzinfo=None)), "has a time without a zone"),
+        ],
+    )
+    def test_a_row_for_which_it_fails(self, function: Any, why: str) -> None:
+        """Is put aside with the reason, and the state is as if it had not been."""
+        kit = JobKit(job(function))
+        kit.feed("readings", rows(1))
+        (letter,) = kit.dead_letters
+        assert why in letter.reason
+        assert kit.tables["peaks"].num_rows == 0
+
+    def test_what_a_failing_function_has_changed_is_taken_back(self) -> None:
+        """Also within a list."""
+
+        def seen(row: Any, state: Any) -> Any:
+            state["last"] = state["last"] or []
+            state["last"].append(row["value"])
+            if row["value"] == 2:
+                raise ValueError
+            return {"all": str(state["last"])}
+
+        kit = JobKit(job(seen))
+        kit.feed("readings", rows(1, 2, 3))
+        assert [row["all"] for row in kit.tables["peaks"].to_pylist()] == ["[1.0]", "[1.0, 3.0]"]
+
+
+class TestMemory:
+    def count(self, **options: Any) -> Memory:
+        """Of a step that counts rows."""
+
+        def counted(row: Any, state: Any) -> Any:
+            state["last"] = (state["last"] or 0) + 1
+            return {"number": state["last"]}
+
+        return Memory(job(counted, **options).keyed[0])
+
+    def test_it_begins_anew_after_a_pause(self) -> None:
+        """By the rows' own times."""
+        memory, found = self.count(forget="1 min"), Found()
+        memory.feed([*rows(1, 2), *[{**row, "ts": row["ts"] + timedelta(minutes=5)} for row in rows(3, seq=9)]], found)
+        assert [row["number"] for row in found.results["peaks"]] == [1, 2, 1]
+
+    def test_a_late_row_takes_its_key_back_no_further_than_needed(self) -> None:
+        """To a state from before it; there are few of them, fewer the longer ago."""
+        memory, found = self.count(), Found()
+        memory.feed(rows(*range(1000), every_s=60), found)
+        entry = memory.entries["d",]
+        assert len(entry.earlier) == EARLIER_MAX
+        late = {**rows(1)[0], "ts": FIRST + timedelta(seconds=60 * 990 + 5), "seq": 5000}
+        memory.feed([late], found)
+        assert found.late == {("d",): late["ts"]}
+        since = memory.again(("d",), late["ts"])
+        assert since is not None
+        assert timedelta(0) < late["ts"] - since < timedelta(hours=2)
+        assert memory.entries["d",].state == {"last": round((since - FIRST).total_seconds() / 60) + 1}
+
+    def test_it_is_the_same_with_and_without_a_restart(self) -> None:
+        """A tuple is a list in both."""
+        step = job(lambda row, state: state.update(last={"at": (row["ts"], row["value"]), 7: b"x"})).keyed[0]
+        memory, restarted = Memory(step), Memory(step)
+        memory.feed(rows(1), Found())
+        restarted.restore(("d",), memory.kept(("d",)))
+        assert memory.entries["d",].state == restarted.entries["d",].state == {"last": {"at": [FIRST, 1], 7: b"x"}}
+
+    def test_a_changed_step_goes_on(self) -> None:
+        """New fields begin as declared, others go."""
+        memory = self.count()
+        memory.feed(rows(1, 2), Found())
+        changed = self.count(state={"last": None, "more": 7})
+        changed.restore(("d",), memory.kept(("d",)))
+        assert changed.entries["d",].state == {"last": 2, "more": 7}
+        dropped = self.count(state={"more": 7})
+        dropped.restore(("d",), memory.kept(("d",)))
+        assert dropped.entries["d",].state == {"more": 7}

@@ -1,0 +1,163 @@
+"""Tables that are queries: what a job may say, where they are kept, and what their readers get."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+import lake
+from edgewater.errors import RejectError, StopError
+from edgewater.testing import JobKit
+from lake.commits import open_commits
+from stream_jobs.jobs.job import Job
+from stream_jobs.jobs.loader import load_job
+from stream_jobs.jobs.queries import QueryError, check_queries, keep_queries
+from tests.kit.lake_rows import readings
+
+
+def job(name: str = "machines", **queries: str) -> Job:
+    """With these tables."""
+    made = Job(name)
+    for table, query in queries.items():
+        made.sql(table, query)
+    return made
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Path:
+    """A lake with four readings of two names."""
+    with lake.open(tmp_path / "lake", create=True) as here:
+        here.commit({"readings": readings(4)})
+    return tmp_path / "lake"
+
+
+def keep(place: Path, *jobs: Job) -> None:
+    """As their workers do when they start."""
+    for each in jobs:
+        with open_commits(place) as opened:
+            keep_queries(opened, each)
+
+
+class TestReaders:
+    def test_a_table_is_what_its_query_gives_now(self, place: Path) -> None:
+        """Also for rows that come later, and through other such tables."""
+        sums = job(
+            sums="SELECT name, sum(value) AS total FROM readings GROUP BY ALL",
+            most="SELECT name FROM sums ORDER BY total DESC LIMIT 1",
+        )
+        keep(place, sums)
+        with lake.open(place) as here:
+            assert here.query("FROM sums ORDER BY name").dicts() == [
+                {"name": "a", "total": 2.0}, {"name": "b", "total": 4.0}
+            ]  # fmt: skip
+            here.commit({"readings": readings(1, seq=2, values=[10.0])})
+            assert here.query("SELECT total FROM sums WHERE name = 'a'").dicts() == [{"total": 12.0}]
+            assert here.query("FROM most").dicts() == [{"name": "a"}]
+
+    def test_a_changed_job(self, place: Path) -> None:
+        """Has the new text, and no more what it dropped; other jobs stay."""
+        keep(place, job(one="SELECT 1 AS n", two="SELECT 2 AS n"), job("others", three="SELECT 3 AS n"))
+        keep(place, job(one="SELECT 10 AS n"))
+        with lake.open(place) as here:
+            assert here.query("SELECT one.n + three.n AS n FROM one, three").dicts() == [{"n": 13}]
+            with pytest.raises(RejectError, match="no table two"):
+                here.query("FROM two")
+            before = here.snapshot().transaction
+        keep(place, job(one="SELECT 10 AS n"))
+        with lake.open(place) as here:
+            assert here.snapshot().transaction == before, "an unchanged job writes nothing"
+
+    def test_windows(self, place: Path) -> None:
+        """In jobs and in everybody's queries alike."""
+        text = (
+            "SELECT window_start, count(*) AS n FROM hop(readings, every := INTERVAL '2 s', length := INTERVAL '4 s')"
+        )
+        keep(place, job(windows=f"{text} GROUP BY ALL"))
+        with lake.open(place) as here:
+            counts = [row["n"] for row in here.query("SELECT n FROM windows ORDER BY window_start").dicts()]
+            assert counts == [row["n"] for row in here.query(f"{text} GROUP BY ALL ORDER BY ALL").dicts()] == [2, 4, 2]
+            runs = "FROM session(readings, gap := INTERVAL '1 s', key := name)"
+            assert here.query(f"SELECT count(DISTINCT (name, window_start)) AS n {runs}").dicts() == [{"n": 4}]
+
+    def test_what_is_not_there_yet(self, place: Path) -> None:
+        """Only who reads that table is told."""
+        keep(place, job(located="SELECT * FROM readings JOIN machines USING (device)", all_="SELECT 1 AS n"))
+        with lake.open(place) as here:
+            assert here.query("FROM all_").dicts() == [{"n": 1}]
+            with pytest.raises(RejectError, match=r"located of job machines cannot be read: .*machines does not exist"):
+                here.query("FROM located")
+
+    def test_it_can_do_no_more_than_a_query(self, place: Path) -> None:
+        """Whoever may write to the lake may write such a row, too."""
+        keep(place, job(wrong="SELECT 1 AS n"))
+        with lake.open(place) as here:
+            for text in ("SELECT * FROM read_text('/etc/hostname')", "SELECT 1; DROP VIEW readings"):
+                with here.transaction() as change:
+                    rows = here.query("SELECT * REPLACE (? AS query) FROM job_tables", [text]).arrow()
+                    change.overwrite("job_tables", rows)
+                with pytest.raises(RejectError, match="wrong of job machines"):
+                    here.query("FROM wrong")
+
+    def test_names_that_are_taken(self, place: Path) -> None:
+        """By rows, or by another job."""
+        keep(place, job(mine="SELECT 1 AS n"))
+        with pytest.raises(StopError, match="mine is a query of job machines"):
+            keep(place, job("others", mine="SELECT 2 AS n"))
+        with lake.open(place) as here:
+            here.commit({"own": readings(1)})
+        with pytest.raises(StopError, match="has a table own with rows"):
+            keep(place, job(own="SELECT 2 AS n"))
+
+
+class TestWhatIsRefused:
+    @pytest.mark.parametrize(
+        ("query", "why"),
+        [
+            ("SELECT now() AS at FROM readings", r"now\(\) is another one at each run; use ts"),
+            ("SELECT current_date AS day FROM readings", "current_date is another one"),
+            ("SELECT vale FROM readings", "did you mean value"),
+            ("SELECT 1; SELECT 2", "one SELECT"),
+            ("DELETE FROM readings", "one SELECT"),
+            ("SELECT * FROM t", "t reads t, which is written below it"),
+            ("SELECT * FROM later", "t reads later, which is written below it"),
+        ],
+    )
+    def test_queries(self, query: str, why: str) -> None:
+        """With what to do."""
+        with pytest.raises(QueryError, match=why):
+            check_queries(job(t=query, later="SELECT 1 AS n"))
+
+    def test_the_line_is_said(self, tmp_path: Path) -> None:
+        """That of the call."""
+        file = tmp_path / "power.py"
+        file.write_text(
+            "from edgewater import Job\njob = Job('power')\n\njob.sql('sums', 'SELECT vale FROM readings')\n"
+        )
+        with pytest.raises(StopError, match=r"power\.py:4: sums: "):
+            load_job(file)
+
+    def test_names(self) -> None:
+        """Edgewater's own tables, and what is there twice."""
+        for name in ("readings", "wide", "job_tables"):
+            with pytest.raises(RejectError, match="Edgewater's own"):
+                job(**{name: "SELECT 1 AS n"})
+        twice = job(one="SELECT 1 AS n")
+        with pytest.raises(RejectError, match="two tables one"):
+            twice.sql("one", "SELECT 2 AS n")
+
+
+def test_the_kit_has_what_steps_wrote_and_what_is_declared() -> None:
+    """A query over a step's table, and over a stream that no row came of."""
+    made = Job("house", streams={"doors": {"open": "bool"}})
+
+    @made.step(stream="readings", table="warm")
+    def warm(rows: object) -> object:
+        return rows
+
+    made.sql("counts", "SELECT count(*) AS n FROM warm")
+    made.sql("opened", "SELECT device FROM doors WHERE open")
+    kit = JobKit(made)
+    kit.feed("readings", [{"name": "t", "value": 1.0}, {"name": "t", "value": 2.0}])
+    assert kit.tables["counts"].to_pylist() == [{"n": 2}]
+    assert kit.tables["opened"].num_rows == 0

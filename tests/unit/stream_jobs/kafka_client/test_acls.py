@@ -1,0 +1,62 @@
+"""What the services may do in the log: what each needs is there, and what it must not have is not."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
+from edgewater_server.kafka.server_properties import Node, tls_properties
+from stream_jobs.kafka_client.acls import rights
+
+
+def granted(service: str) -> set[tuple[str, str]]:
+    """(operation, topic or group) of a service."""
+    return {(right.operation, right.name) for right in rights() if right.service == service and right.allowed}
+
+
+def test_a_worker_writes_nothing() -> None:
+    """It reads batches and tables, and deletes records that have landed."""
+    assert {operation for operation, _ in granted("service:worker")} == {
+        "Describe",
+        "DescribeConfigs",
+        "Read",
+        "Delete",
+    }
+    assert {name for operation, name in granted("service:worker") if operation == "Delete"} == {LOG_BATCHES}
+
+
+def test_a_bridge_keeps_the_batches() -> None:
+    """It appends to them, and deletes old checkpoints only."""
+    found = granted("service:bridge")
+    assert {name for operation, name in found if operation == "Write"} == {LOG_BATCHES, LOG_TABLES, LOG_CHECKPOINTS}
+    assert {name for operation, name in found if operation == "Delete"} == {LOG_CHECKPOINTS}
+    assert {name for operation, name in found if operation == "Create"} >= {LOG_SHARDS, LOG_BATCHES}
+
+
+def test_the_bridges_group_is_theirs() -> None:
+    """Workers have groups of names like it, and may not join this one."""
+    assert [right.service for right in rights() if right.name == "edgewater-bridges" and right.allowed] == [
+        "service:bridge"
+    ]
+    assert [right.service for right in rights() if not right.allowed] == ["service:worker"]
+
+
+@pytest.mark.parametrize(
+    ("subject", "principal"),
+    [
+        ("CN=service:bridge", "service:bridge"),
+        ("CN=pump-7,O=plant", "pump-7"),
+        ("O=x\\,CN=service:operator,CN=pump", None),
+        ("CN=service:operator+OU=x", None),
+        ("O=CN=service:operator", None),
+    ],
+)
+def test_a_principal_is_the_common_name(subject: str, principal: str | None) -> None:
+    """With its colon; and no other part of a subject can pass for one."""
+    found = tls_properties(Node(number=1, port=1, controller_port=2), "h", Path("i"), Path("a"), ["service:log"])
+    rule = found["ssl.principal.mapping.rules"].removeprefix("RULE:").partition("/")[0]
+    match = re.fullmatch(rule, subject)
+    assert (match.group(1) if match else None) == principal

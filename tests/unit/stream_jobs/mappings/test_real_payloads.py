@@ -1,0 +1,86 @@
+"""Mappings and messages as people have them: `map-*` of the shared inputs, with what they plainly say."""
+
+from __future__ import annotations
+
+import datetime as dt
+import json
+import os
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from stream_jobs.mappings.config import load_mappings, read_mappings
+from stream_jobs.mappings.decode import Decoder
+from stream_jobs.mappings.inference import Heard, propose
+
+SHARED = Path(os.environ.get("EDGEWATER_SHARED") or Path(__file__).parents[5] / "shared") / "inputs"
+MISSING = pytest.mark.skipif(not SHARED.exists(), reason=f"no messages at {SHARED}; name them with EDGEWATER_SHARED")
+EXPECTED = json.loads((SHARED / "expected.json").read_text("utf-8")) if SHARED.exists() else {}
+RECEIVED_US = 1_790_000_000_000_000
+
+
+@MISSING
+@pytest.mark.parametrize("name", sorted(name for name in EXPECTED if name.startswith("map-")))
+def test_a_mapping_as_people_write_it(name: str) -> None:
+    """Device, time, name and value of each reading; where the device is left open, only how many there are."""
+    decoder = Decoder(load_mappings(SHARED / "files" / f"{name}.toml")[0], 65536)
+    found, devices = [], set()
+    for line in (SHARED / "files" / f"{name}.txt").read_text("utf-8").splitlines():
+        topic, _, payload = line.partition(" ")
+        for item in decoder.decode(topic, payload.encode(), RECEIVED_US):
+            devices.add(item.device)
+            at = None if item.time_received else dt.datetime.fromtimestamp(item.time_us / 1e6, dt.UTC)
+            found += [[item.device, at and at.isoformat()[:19], name, value] for name, value in item.readings.items()]
+    expected = EXPECTED[name]["readings"]
+    for one, wanted in zip(found, expected, strict=True):
+        one[0] = one[0] if wanted[0] else None
+    assert found == expected
+    assert len(devices) == EXPECTED[name].get("devices", len(devices))
+
+
+def words(name: str) -> list[str]:
+    """A reading's name without the signs that join its parts."""
+    return re.sub(r"[^a-z0-9%]+", " ", name.lower()).split()
+
+
+def wrong(message: dict[str, Any], found: list[tuple[str, str, float, str]]) -> list[object]:
+    """What the message says that is not among the readings found; all that was found where it says nothing.
+
+    A name may have more in front, as `MT681.Total_in`, and a device's more around it, as `shellyplus1pm-a8032a`.
+    """
+    if not message["want"]:
+        return [*found]
+    times = message.get("time", "")
+    missing: list[object] = []
+    for number, (device, name, value) in enumerate(message["want"]):
+        time = (times[number] if isinstance(times, list) else times)[:19]
+        if not any(
+            device in one[0] and words(one[1])[-len(words(name)) :] == words(name) and one[2] == value
+            and one[3].startswith(time)
+            for one in found
+        ):  # fmt: skip
+            missing.append((device, name, value, time))
+    return missing
+
+
+@MISSING
+def test_what_learn_proposes_reads_messages_of_many_systems() -> None:
+    """All heard at one broker: one settings file, each message right, and none taken by two mappings."""
+    messages = [json.loads(line) for line in (SHARED / "payloads.jsonl").read_text("utf-8").splitlines()]
+    heard = [Heard(message["topic"], message["payload"].encode()) for message in messages]
+    decoders = [Decoder(mapping, 65536) for mapping in read_mappings(Path("m.toml"), propose(heard).text)]
+    problems = {}
+    for number, (message, one) in enumerate(zip(messages, heard, strict=True)):
+        taken = [items for decoder in decoders if (items := decoder.decode(*one, RECEIVED_US))]
+        assert len(taken) <= 1, one.topic
+        found = [
+            (item.device, name, value, dt.datetime.fromtimestamp(item.time_us / 1e6, dt.UTC).isoformat())
+            for items in taken
+            for item in items
+            for name, value in item.readings.items()
+        ]
+        if problem := wrong(message, found):
+            problems[f"{number} {message['system']}"] = problem
+    assert len(messages) - len(problems) >= 75, problems

@@ -1,0 +1,125 @@
+"""The mapping process without a broker: a refused subscription, no room, a topic that is no text."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from edgewater.protocol.dead_letter_records import RATE_MAX
+from edgewater.system.clock import ManualClock
+from edgewater.system.status_file import read_status
+from stream_jobs.mappings.config import read_mappings
+from stream_jobs.mappings.service import MappingService
+from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mqtt_client.packets import Packets
+from stream_jobs.mqtt_client.persistent_session import Arrival, PersistentConnection
+
+
+@pytest.fixture
+def service(tmp_path: Path) -> Iterator[MappingService]:
+    """Not connected to anything, and it does not try."""
+    mappings = read_mappings(Path("m.toml"), '[[mappings]]\nname = "numbers"\npreset = "number"')
+    made = MappingService(MappingSettings(run_dir=str(tmp_path), in_flight_bytes_max=1 << 20), mappings)
+    for session in made._sessions:
+        session.connection._retry_at_s = float("inf")
+    yield made
+    made._log_writer.close()
+
+
+def test_a_refused_subscription_is_an_alarm_once(service: MappingService, tmp_path: Path) -> None:
+    """It names the mapping, the topic and the client id to allow."""
+    connection = service._sessions[0].connection
+    connection._asked[1] = ["sensors/#"]
+    connection._on_subscribe(connection._client, None, 1, [SimpleNamespace(value=0x80)], None)  # type: ignore[list-item]
+    service._room_at_s = -1e9
+    for _ in range(2):
+        service._tick_mqtt(0.0)
+    service._write_status("running")
+    found = read_status(tmp_path, "mapping")
+    assert found is not None
+    assert found["alarm_count"] == 1
+    assert "numbers" in found["alarms"][0]["text"]
+    assert "edgewater-mapping-numbers" in found["alarms"][0]["text"]
+
+
+def test_a_full_process_says_that_there_is_no_room(service: MappingService) -> None:
+    """While the log is away rows add up; at `in_flight_bytes_max` MQTT is read no more."""
+    payload = ("[" + ",".join(["1.5"] * 1000) + "]").encode()
+    taken = 1
+    while service._receive(service._sessions[0], Arrival("sensors/a/v", payload, taken, 1, False, False)):
+        taken += 1
+        assert taken < 1000
+    assert (1 << 20) <= service._collector.bytes < (1 << 20) + 100_000
+    service._flush()
+    assert service._collector.bytes == 0
+    assert len(service._sessions[0].acknowledgements) == taken
+
+
+def test_a_topic_that_is_no_text_and_a_retained_one_of_a_kept_session() -> None:
+    """The first is passed on with its bytes escaped; the second was taken before and is only acknowledged."""
+    arrived: list[Arrival] = []
+    acknowledged: list[int] = []
+
+    def take(arrival: Arrival) -> bool:
+        arrived.append(arrival)
+        return True
+
+    connection = PersistentConnection("mqtt://127.0.0.1:1", "c", ["#"], take, lambda _present: None)
+    connection.acknowledge = acknowledged.extend  # type: ignore[method-assign]
+
+    packets = Packets()
+    packets.add(b"\x32\x08\x00\x03a/\xff\x00\x071")
+    packet = packets.next()
+    assert isinstance(packet, Arrival)
+    connection._take(packet)
+    assert [arrival.topic for arrival in arrived] == ["a/\\xff"]
+    connection._session_present = True
+    connection._take(Arrival("a", b"1", 7, 1, False, True))
+    assert (len(arrived), acknowledged) == (1, [7])
+
+
+def test_a_session_that_the_broker_has_kept_needs_no_new_subscription() -> None:
+    """It stands at once: asked again, the broker would send every retained message once more."""
+    told: list[bool] = []
+    connection = PersistentConnection("mqtt://127.0.0.1:1", "c", ["#"], lambda _arrival: True, told.append)
+    connection._was_subscribed = True
+    connected = SimpleNamespace(is_failure=False)
+    connection._on_connect(connection._client, None, SimpleNamespace(session_present=True), connected, None)
+    assert (connection.connected, told) == (True, [True])
+
+
+def test_memory_is_counted_for_messages_and_rows_and_given_back(service: MappingService) -> None:
+    """What waits to be collected, then to be appended; nothing is left over."""
+    session = service._sessions[0]
+    for number in range(1, 11):
+        service._receive(session, Arrival("sensors/a/v", b"1.5", number, 1, False, False))
+    assert service._collector.bytes > 1000
+    service._flush()
+    assert service._collector.bytes == 0
+    assert service._log_writer.bytes > 1000
+    assert service._log_writer.entries == 1
+
+
+def test_a_message_that_becomes_nothing_is_acknowledged_at_once(service: MappingService) -> None:
+    """One that cannot be read waits for its dead letter."""
+    session = service._sessions[0]
+    service._receive(session, Arrival("sensors/a/v", b"null", 1, 1, False, False))
+    assert list(session.acknowledgements.ready()) == [1]
+    service._receive(session, Arrival("sensors/a/v", b"{", 2, 1, False, False))
+    assert list(session.acknowledgements.ready()) == []
+    assert (session.counts.ignored, session.counts.dead_letters, service._log_writer.entries) == (1, 1, 1)
+
+
+def test_a_flood_of_nonsense_is_counted_and_bounded(service: MappingService) -> None:
+    """As in the bridge: at most RATE_MAX dead letters a second, the rest is acknowledged and counted, one alarm."""
+    session = service._sessions[0]
+    session.intake._dead_letters._clock = ManualClock()
+    for number in range(1, RATE_MAX + 501):
+        service._receive(session, Arrival("sensors/a/v", b"{", number, 1, False, False))
+    assert (session.counts.dead_letters, session.counts.dead_letters_dropped) == (RATE_MAX, 500)
+    assert service._log_writer.entries == RATE_MAX
+    assert service._alarm_count == 1
+    assert "sensors/a/v" in service._alarms[0]["text"]

@@ -1,0 +1,132 @@
+"""The producer sessions of the mapping, and what becomes of their batches in a worker."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+from edgewater import limits
+from edgewater.errors import DecodeError
+from edgewater.protocol.columns import dictionary, floats, timestamps
+from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.shard_tables import Table, first_table
+from edgewater.protocol.sharding import shard_of
+from edgewater.protocol.wire import decode_columns, decode_header, encode_batch, encode_columns
+from stream_jobs.jobs.arrow_columns import Batch, arrow_table, batch_of
+from stream_jobs.jobs.default_job import job as default_job
+from stream_jobs.jobs.job import Job
+from stream_jobs.mappings.collector import Collector
+from stream_jobs.mappings.config import read_mappings
+from stream_jobs.mappings.decode import Item
+from stream_jobs.mappings.pubacks import Taken
+from stream_jobs.mappings.sessions import Sessions
+from stream_jobs.mappings.shard_placement import places
+from stream_jobs.worker.record_buffer import Record
+from stream_jobs.worker.step import Phases, run_step
+from tests.kit.worker_world import ALL_MINE, epoch, readings_message
+
+READINGS = {"ts": "timestamp", "name": "dictionary", "value": "float64"}
+DEVICES = [f"sensor-{number}" for number in range(300)]
+
+
+def moved(table: Table, shards: set[int]) -> Table:
+    """The next table, by which these shards are in partition 0."""
+    owners = [0 if shard in shards else owner for shard, owner in enumerate(table.partitions)]
+    return Table(1, table.number + 1, tuple(owners))
+
+
+def test_a_partition_has_one_session_whose_name_belongs_there() -> None:
+    """Each device's rows go to the partition of its shard, also after shards have moved."""
+    first = first_table(4)
+    sessions = Sessions("mapping")
+    before_connection = sessions.of("sensor-1")
+    second = moved(first, {shard_of(name) for name in ("sensor-1", before_connection)})
+    for tables in ([first], [first, second]):
+        where = places(tables)
+        sessions.follow(where)
+        found = {device: sessions.of(device) for device in DEVICES}
+        assert len(set(found.values())) == 4
+        for device, session in found.items():
+            assert where[shard_of(session)].partition == where[shard_of(device)].partition
+            assert where[shard_of(session)].number == 1, "a shard that has just moved would be waited for"
+
+
+def shared(values: dict[str, float], *, seq: int = 1, device: str = "mapping.m.0", column: str = "device") -> bytes:
+    """A message with a reading of each device."""
+    body = encode_columns(
+        [
+            timestamps("ts", [1_790_000_000_000_000] * len(values)),
+            dictionary("name", [0] * len(values), ("t",)),
+            floats("value", list(values.values())),
+            dictionary(column, list(range(len(values))), tuple(values)),
+        ]
+    )
+    return encode_batch(body, device=device, epoch=epoch(), seq=seq, rows=len(values), stream="readings", shared=True)
+
+
+def test_rows_are_their_devices_beside_batches_of_one() -> None:
+    """One table of a batch of several devices and another of one device has each row's own."""
+    batches: list[Batch] = []
+    for message in (shared({"a": 1.0, "b": 2.0}), readings_message("c", 1, rows=2)):
+        header, body = decode_header(message)
+        batches.append(batch_of(header, decode_columns(header, body), 1))
+    table = arrow_table(batches, READINGS)
+    table.validate(full=True)
+    assert table["device"].to_pylist() == ["a", "b", "c", "c"]
+    assert table["row"].to_pylist() == [0, 1, 0, 1]
+
+
+def test_who_does_not_say_whose_its_rows_are_is_refused() -> None:
+    """The version says that there is a column with the devices."""
+    header, body = decode_header(shared({"a": 1.0}, column="other"))
+    with pytest.raises(DecodeError, match="does not say whose"):
+        batch_of(header, decode_columns(header, body), 1)
+
+
+def test_a_step_that_fails_for_one_device_puts_that_one_aside() -> None:
+    """The others' rows are written once; the letter is a message of the device's own rows."""
+    job = Job("careful")
+
+    @job.step(stream="readings", table="halves")
+    def halves(rows: pa.Table) -> pa.Table:
+        if "bad" in rows["device"].to_pylist():
+            raise ValueError("no such machine")
+        return rows
+
+    message = shared({"a": 1.0, "bad": 2.0, "c": 3.0})
+    result = run_step(job, {0: PartitionDedup(0, ALL_MINE)}, {0: [Record(0, 0, 1, message)]}, Phases())
+    assert sorted(result.appends["halves"]["device"].to_pylist()) == ["a", "c"]
+    letters = result.appends["dead_letters"].to_pylist()
+    assert [(letter["device"], letter["job"]) for letter in letters] == [("bad", "careful")]
+    header, body = decode_header(letters[0]["payload"])
+    assert (header.device, header.rows) == ("bad", 1)
+    assert [column.name for column in decode_columns(header, body)] == ["ts", "name", "value"]
+    assert (result.rows, result.failures["halves"][0]) == (2, 1)
+
+
+def test_the_default_job_writes_them_to_readings() -> None:
+    """As it does those of one device."""
+    message = shared({"a": 1.0, "b": 2.0})
+    result = run_step(default_job, {0: PartitionDedup(0, ALL_MINE)}, {0: [Record(0, 0, 1, message)]}, Phases())
+    assert result.appends["readings"]["device"].to_pylist() == ["a", "b"]
+    assert result.rows == 2
+
+
+def test_long_names_of_many_devices_fit_into_a_message() -> None:
+    """They count for when a batch is full."""
+    mapping = read_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "number"')[0]
+    collector = Collector(60_000, lambda _device: "mapping.m.0")
+    names = random.Random(1)
+    for number in range(20_000):
+        device = f"{names.getrandbits(480):0120x}"
+        collector.add(mapping, Item(device, number, False, {"t": 1.0}, (), 21), Taken(0, 0))
+    batches = collector.take(everything=True)
+    assert len(batches) > 1
+    for seq, batch in enumerate(batches, 1):
+        batch.epoch, batch.seq = epoch(), seq
+        assert len(batch.message()) < limits.BATCH_BYTES_MAX
+    assert sum(batch.rows for batch in batches) == 20_000
+    assert collector.bytes == 0

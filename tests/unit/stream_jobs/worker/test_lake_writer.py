@@ -1,0 +1,332 @@
+"""One step's way into the lake when tables change under it, and what a job that is not the default one lands."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from concurrent.futures import wait
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pytest
+
+import lake
+from edgewater.errors import FencedError, RejectError, RetryError, StopError
+from edgewater.protocol import wire
+from edgewater.protocol.columns import Column, floats, integers, strings, timestamps
+from edgewater.protocol.wire import Reason
+from edgewater.system.clock import ManualClock
+from lake.tables import staging
+from stream_jobs.jobs.default_job import job as default_job
+from stream_jobs.jobs.job import Job
+from stream_jobs.worker.lake_writer import REFUSALS_MAX, LakeWriter
+from tests.kit.worker_world import NOW_US, Link, MemoryLake, MemoryLog, epoch, readings_message, records_of, value_of
+
+
+class World:
+    """A landing on a lake in memory."""
+
+    def __init__(
+        self, job: Job = default_job, check: Any = None, clock: ManualClock | None = None, **more: Any
+    ) -> None:
+        self.log, self.lake = MemoryLog(), MemoryLake()
+        self.alarms: list[str] = []
+        self.writer = LakeWriter(
+            job=job, lake=self.lake, link=Link, open_log=lambda: self.log, clock=clock or ManualClock(),
+            alarm=self.alarms.append, check=check, **more,
+        )  # fmt: skip
+
+    def step(self, *messages: bytes) -> None:
+        """Land messages of partition 0, which is taken up first."""
+        partitions = self.writer.take_up([0], lambda: False)
+        records = records_of(0, messages, partitions[0].offset)
+        for message in messages:
+            self.log.append(0, message)
+        self.writer.step(partitions, {0: records}, lambda: False)
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    """Of the default job."""
+    found = World()
+    yield found
+    found.writer.close()
+
+
+def test_a_table_that_changed_in_between_is_asked_again(world: World) -> None:
+    """Rows that were checked and are refused: the step is void and runs again, and only a lasting refusal ends it."""
+    for _ in range(2):
+        world.lake.prepare_errors = [RejectError("table readings has no column 'value'")]
+        with pytest.raises(FencedError, match="a table was changed while the step ran: table readings has no"):
+            world.step(readings_message("pi", 1))
+    world.step(readings_message("pi", 1))
+    assert world.lake.row_count("readings") == 3
+    world.lake.prepare_errors = [RejectError("no")] * REFUSALS_MAX
+    for _ in range(REFUSALS_MAX - 1):
+        with pytest.raises(FencedError):
+            world.step(readings_message("pi", 2))
+    with pytest.raises(StopError, match="the lake refuses what it took when asked: no; please report it"):
+        world.step(readings_message("pi", 2))
+
+
+def test_a_lake_that_cannot_be_asked_costs_no_rows() -> None:
+    """The check is repeated; nothing becomes a dead letter because a disk was slow."""
+    failures = [RetryError("the disk is slow")] * 2
+
+    def check(table: str, rows: Any) -> Any:
+        if failures:
+            raise failures.pop()
+        return rows
+
+    world = World(check=check)
+    world.step(readings_message("pi", 1))
+    world.writer.close()
+    assert world.lake.row_count("readings") == 3
+    assert "dead_letters" not in world.lake.tables
+
+
+def test_what_was_read_before_the_log_was_started_again_is_dropped(world: World) -> None:
+    """Power loss set the log back under the worker, and it has grown beyond where the worker is: what comes next does
+    not continue what landed. Without the new connection nothing would be wrong to see."""
+    first, others = (
+        [readings_message("pi", seq) for seq in (1, 2, 3)],
+        [readings_message("esp", n) for n in range(1, 6)],
+    )
+    world.step(*first)
+    partitions = world.writer.take_up([0], lambda: False)
+    del world.log.records[0][1:]
+    world.log.append(0, *others)
+    assert partitions[0].offset == 3
+    assert len(world.log) == 6
+    late = {0: records_of(0, others[2:], 3)}
+    assert world.writer.split(partitions, late, lambda: False)[0] == late, "nobody knows yet"
+    world.log.restart()
+    with pytest.raises(FencedError, match="the log was connected to again, and may have been truncated meanwhile"):
+        world.writer.split(partitions, late, lambda: False)
+    partitions = world.writer.take_up([0], lambda: False)
+    assert partitions[0].offset == 0
+    assert "another record at 2 than the lake consumed there: the log was rewound" in world.alarms[-1]
+    told = len(world.alarms)
+    partitions = world.writer.take_up([0], lambda: False)
+    assert len(world.alarms) == told, "it is told once, however often the group moves"
+    again = {0: records_of(0, [first[0], *others])}
+    ready, _ = world.writer.split(partitions, again, lambda: False)
+    world.writer.step(partitions, ready, lambda: False)
+    found = [(row["device"], row["seq"]) for row in world.lake.rows("readings")]
+    assert sorted(set(found)) == [("esp", n) for n in range(1, 6)] + [("pi", n) for n in (1, 2, 3)]
+    assert len(found) == 3 * 8
+
+
+def test_a_client_that_was_lost_counts_as_a_new_connection(world: World) -> None:
+    """Nobody knows what happened to the log while it did not answer."""
+    world.step(readings_message("pi", 1))
+    partitions = world.writer.take_up([0], lambda: False)
+    world.writer._forget_log()
+    with pytest.raises(FencedError, match="may have been truncated"):
+        world.writer.split(partitions, {0: records_of(0, [b"x"], 1)}, lambda: False)
+    partitions = world.writer.take_up([0], lambda: False)
+    assert world.writer.split(partitions, {0: records_of(0, [b"x"], 1)}, lambda: False)[0]
+
+
+def _message(stream: str, seq: int, *columns: Column) -> bytes:
+    body = wire.encode_columns([timestamps("ts", [1]), *columns])
+    return wire.encode_batch(body, device="pi", epoch=epoch(), seq=seq, rows=1, stream=stream)
+
+
+def test_another_job_keeps_only_its_own_failures() -> None:
+    """What nobody can decode, skips, and streams that it does not read are the default job's."""
+    job = Job("gas", {"gas": {"ts": "timestamp", "level": "int64"}})
+    job.step(stream="gas", table="levels")(lambda rows: rows)
+    job.step(stream="readings", table="r")(print)
+    messages = [
+        b"nonsense",
+        _message("gas", 1, integers("level", [7])),
+        _message("gas", 2, strings("level", ["high"])),
+        _message("doors", 3, integers("x", [1])),
+        _message("readings", 4, floats("only", [1.0])),
+        wire.encode_skip(device="pi", epoch=epoch(), seq_first=5, seq_last=5, reason=Reason.LOST),
+        wire.encode_batch(b"no columns", device="pi", epoch=epoch(), seq=6, rows=1, stream="gas"),
+    ]
+    world = World(job)
+    world.step(*messages)
+    world.writer.close()
+    assert {table: world.lake.row_count(table) for table in world.lake.tables} == {"levels": 1, "dead_letters": 1}
+    (letter,) = world.lake.rows("dead_letters")
+    assert (letter["job"], letter["seq"]) == ("gas", 2)
+    assert "column 'level' has type dictionary, the stream's is int64" in letter["reason"]
+    default = World()
+    default.step(*messages)
+    default.writer.close()
+    assert [(row["seq"], row["job"]) for row in default.lake.rows("dead_letters")] == [
+        (None, None), (4, "readings"), (6, None), (2, "readings"),
+    ]  # fmt: skip
+    assert {table: default.lake.row_count(table) for table in ("doors", "gas", "skipped")} == {
+        "doors": 1, "gas": 1, "skipped": 1,
+    }  # fmt: skip
+
+
+def test_batches_of_one_transaction_that_do_not_go_together(tmp_path: Path) -> None:
+    """Two types of one new column: the first lands, the second is a dead letter, the third is converted."""
+    with lake.open(tmp_path, create=True) as here:
+        log = MemoryLog()
+        writer = LakeWriter(
+            job=default_job, lake=here._commits, link=staging.Link, open_log=lambda: log, clock=ManualClock(),
+            alarm=print, check=here.check,
+        )  # fmt: skip
+        partitions = writer.take_up([0], lambda: False)
+        columns = [floats("level", [0.5]), strings("level", ["x"]), integers("level", [3]), integers("Level", [3])]
+        messages = [_message("gas", seq, column) for seq, column in enumerate(columns, 1)]
+        writer.step(partitions, {0: records_of(0, messages)}, lambda: False)
+        writer.close()
+        rows = here.snapshot().query("SELECT seq, level FROM gas ORDER BY seq").arrow().to_pylist()
+        letters = here.snapshot().query("SELECT seq, reason FROM dead_letters ORDER BY seq").arrow().to_pylist()
+    assert rows == [{"seq": 1, "level": 0.5}, {"seq": 3, "level": 3.0}]
+    assert [letter["seq"] for letter in letters] == [2, 4]
+    assert "column 'level' of table gas was double in rows just before" in letters[0]["reason"]
+    assert "column 'Level' of table gas was 'level' in rows just before" in letters[1]["reason"]
+
+
+def test_partial_results_of_a_job_are_folded_when_read(tmp_path: Path) -> None:
+    """A column whose field says how it folds keeps that on its way into a new table."""
+    job = Job("sums")
+    folded = [("device", pa.string(), b"key"), ("total", pa.float64(), b"sum"), ("batches", pa.int64(), b"sum")]
+    schema = pa.schema([pa.field(name, kind, metadata={b"edgewater.fold": fold}) for name, kind, fold in folded])
+
+    @job.step(stream="readings", table="totals")
+    def totals(rows: Any) -> Any:
+        total = pc.sum(rows["value"]).as_py()
+        return pa.table({"device": ["pi"], "total": [total], "batches": [1]}, schema=schema)
+
+    with lake.open(tmp_path, create=True) as here:
+        log = MemoryLog()
+        writer = LakeWriter(
+            job=job, lake=here._commits, link=staging.Link, open_log=lambda: log, clock=ManualClock(),
+            alarm=print, check=here.check,
+        )  # fmt: skip
+        for seq in (1, 2, 3):
+            partitions = writer.take_up([0], lambda: False)
+            message = readings_message("pi", seq)
+            log.append(0, message)
+            writer.step(partitions, {0: records_of(0, [message], seq - 1)}, lambda: False)
+        writer.close()
+        (row,) = here.snapshot().query("SELECT * FROM totals").arrow().to_pylist()
+    values = [value_of("pi", seq, row) for seq in (1, 2, 3) for row in range(3)]
+    assert row == {"device": "pi", "total": pytest.approx(sum(values)), "batches": 3}
+
+
+def test_failures_are_told_now_and_then(caplog: pytest.LogCaptureFixture) -> None:
+    """Whoever runs a job sees at once that a step fails, how often and with what, and not a line for each batch."""
+    job = Job("j")
+
+    @job.step(stream="readings", table="t")
+    def fails(rows: Any) -> Any:
+        raise ValueError("always")
+
+    line = inspect.getsourcelines(fails)[1] + 2
+    clock = ManualClock()
+    world = World(job, clock=clock)
+    with caplog.at_level("WARNING", "edgewater.worker"):
+        world.step(readings_message("pi", 1), readings_message("pi", 2))
+        world.step(readings_message("pi", 3))
+        clock.advance(11)
+        world.step(readings_message("pi", 4))
+    world.writer.close()
+    tail = f"batches, which are in the table dead_letters; the last: ValueError: always ({__file__}:{line})"
+    assert [record.getMessage() for record in caplog.records] == [
+        f"step fails failed for 2 {tail}", f"step fails failed for 2 {tail}",
+    ]  # fmt: skip
+    assert world.lake.row_count("dead_letters") == 4
+
+
+def test_a_step_that_fails_is_failing_until_it_works_for_a_while() -> None:
+    """The status has it with the number of batches; rows that go well between others that fail change nothing."""
+    job = Job("j")
+    well = False
+
+    @job.step(stream="readings", table="t")
+    def moody(rows: Any) -> Any:
+        if not well:
+            raise ValueError("no")
+
+    clock = ManualClock()
+    world = World(job, clock=clock)
+    world.step(readings_message("pi", 1))
+    world.step(readings_message("pi", 2))
+    (failing,) = world.writer.failing.values()
+    assert (failing["step"], failing["batches"]) == ("moody", 2)
+    assert failing["last_error"].startswith("ValueError: no (")
+    well = True
+    world.step(readings_message("pi", 3))
+    assert world.writer.failing
+    clock.advance(11)
+    assert world.writer.failing
+    world.step(readings_message("pi", 4))
+    world.writer.close()
+    assert not world.writer.failing
+
+
+def test_a_lake_has_a_most_of_tables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Streams named after something that changes end as dead letters; tables that there are take their rows."""
+    monkeypatch.setattr("stream_jobs.worker.lake_writer.TABLES_MAX", 3)
+    with lake.open(tmp_path, create=True) as here:
+        here.commit({"gas": pa.table({"level": [0.5]}), "old": pa.table({"a": [1]})})
+        log = MemoryLog()
+        writer = LakeWriter(
+            job=default_job, lake=here._commits, link=staging.Link, open_log=lambda: log, clock=ManualClock(),
+            alarm=print, check=here.check, tables=lambda: here.snapshot().tables,
+        )  # fmt: skip
+        names = ["gas_1", "gas_2", "gas", "gas_1", "gas_3"]
+        messages = [_message(name, seq, floats("level", [1.0])) for seq, name in enumerate(names, 1)]
+        writer.step(writer.take_up([0], lambda: False), {0: records_of(0, messages)}, lambda: False)
+        writer.close()
+        assert here.snapshot().query("SELECT seq FROM gas_1 ORDER BY seq").arrow()["seq"].to_pylist() == [1, 4]
+        assert here.snapshot().query("SELECT max(seq) AS seq FROM gas").arrow()["seq"].to_pylist() == [3]
+        letters = here.snapshot().query("SELECT seq, reason FROM dead_letters ORDER BY seq").arrow().to_pylist()
+    assert [letter["seq"] for letter in letters] == [2, 5]
+    assert "tables of the lake of 4 exceeds its limit of 3; gas_2 would be a new one" in letters[0]["reason"]
+
+
+def test_what_applying_could_not_expect_ends_the_worker(world: World) -> None:
+    """Also while no rows come: the next turn raises it, instead of trying again for ever."""
+    world.lake.apply_errors = [ValueError("a bug")]
+    world.writer.apply_rest()
+    assert world.writer._applying is not None
+    wait([world.writer._applying])
+    with pytest.raises(ValueError, match="a bug"):
+        world.writer.apply_rest()
+
+
+def test_an_idle_worker_notices_that_log_or_lake_went_on_without_it(world: World) -> None:
+    """Others may wait at an IN marker for what it has written; no record would tell it."""
+    world.step(readings_message("pi", 1))
+    partitions = world.writer.take_up([0], lambda: False)
+    world.writer.check_idle(partitions)
+    world.log.restart()
+    with pytest.raises(FencedError, match="connected to again"):
+        world.writer.check_idle(partitions)
+    partitions = world.writer.take_up([0], lambda: False)
+    other = LakeWriter(
+        job=default_job, lake=world.lake, link=Link, open_log=lambda: world.log, clock=ManualClock(), alarm=print
+    )
+    world.log.append(0, readings_message("pi", 2))
+    other.step(other.take_up([0], lambda: False), {0: records_of(0, [readings_message("pi", 2)], 1)}, lambda: False)
+    other.close()
+    with pytest.raises(FencedError, match="another worker has written records of partition 0"):
+        world.writer.check_idle(partitions)
+
+
+def test_who_brings_rows_that_are_not_kept_is_told_once() -> None:
+    """They are written and counted; an alarm for each device, not for each row."""
+    clock = ManualClock(NOW_US + 40 * 86_400_000_000)
+    world = World(clock=clock, retention_s={"readings": 30 * 86_400})
+    for seq in (1, 2):
+        world.step(readings_message("pi", seq))
+    world.step(readings_message("esp", 1))
+    world.writer.close()
+    assert world.writer.past_retention.rows == world.lake.row_count("readings") == 9
+    assert [alarm[:40] for alarm in world.alarms] == [
+        "3 rows of 'pi' are older than the 30 day",
+        "3 rows of 'esp' are older than the 30 da",
+    ]

@@ -1,0 +1,217 @@
+"""What the log keeps: never less than anybody still needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
+from edgewater.system.clock import ManualClock
+from lake.maintenance.report import Report
+from stream_jobs.checkpoints.records import CHECKPOINTS_KEPT, Checkpoint, Kept, encode_checkpoint, positions_kept
+from stream_jobs.kafka_client import LogChangedError, LogRecord
+from stream_jobs.worker.log_trimming import INTERVAL_S, Held, Trimming, lowest
+from stream_jobs.worker.maintenance_thread import UpkeepThread
+from tests.kit.wait import until
+
+TOPIC = "a1"
+offsets = st.integers(0, 1000)
+
+
+class _Clock:
+    now_s = 1000.0
+
+    def monotonic_s(self) -> float:
+        return self.now_s
+
+    def time_us(self) -> int:
+        return int(self.now_s * 1e6)
+
+
+def crc_at(offset: int, content: bytes = b"") -> int:
+    """The checksum that whoever consumed up to `offset` keeps."""
+    return LogRecord(offset - 1, (offset - 1) * 1000, None, content).crc32
+
+
+class _Log:
+    """Partition 0 with records appended one a second from second 0 on, and a checkpoint at each of some offsets."""
+
+    content = b""
+    deletes_checkpoint = False
+    """Whether a bridge deletes the first checkpoint when they are to be read."""
+
+    def __init__(self, end: int, checkpoints: list[int]) -> None:
+        self.first_checkpoint = 0
+        self.start, self.stop, self.closed = 0, end, 0
+        self.committed: dict[str, dict[int, int]] = {}
+        self.values = []
+        for offset in checkpoints:
+            dedup = PartitionDedup(0, [0] * 256)
+            dedup.next_offset = offset
+            self.values.append(encode_checkpoint(TOPIC, dedup, crc_at(offset)))
+
+    def topic_id(self, _topic: str) -> str:
+        return TOPIC
+
+    def partition_count(self, _topic: str) -> int:
+        return 1
+
+    def offsets(self, topic: str, _partition: int) -> tuple[int, int]:
+        return (self.start, self.stop) if topic == LOG_BATCHES else (self.first_checkpoint, len(self.values))
+
+    def offset_at(self, _topic: str, _partition: int, time_ms: int) -> int:
+        return min(self.stop, max(self.start, -(-time_ms // 1000)))
+
+    def committed_offsets(self, _topic: str) -> dict[str, dict[int, int]]:
+        return self.committed
+
+    def read(self, topic: str, _partition: int, start: int, end: int) -> Iterator[LogRecord]:
+        if topic == LOG_CHECKPOINTS:
+            if self.deletes_checkpoint:
+                self.first_checkpoint = 1
+            if start < self.first_checkpoint:
+                raise LogChangedError("records 0 to 0 are deleted already")
+            return (LogRecord(n, 0, None, self.values[n]) for n in range(start, end))
+        return (LogRecord(n, n * 1000, None, self.content) for n in range(start, end))
+
+    def delete_records(self, topic: str, _partition: int, before: int) -> None:
+        assert topic == LOG_BATCHES
+        assert self.start < before < self.stop
+        self.start = before
+
+    def close(self) -> None:
+        self.closed += 1
+
+
+def chain(offset: int, topic_id: str = TOPIC, content: bytes = b"") -> Checkpoint:
+    """Where a job stands in the lake, which has the same fields."""
+    return Checkpoint(2, topic_id, offset, b"", crc_at(offset, content))
+
+
+def trimming(log: _Log, written: dict[tuple[str, int], Any], kept_s: float) -> tuple[Trimming, _Clock]:
+    """Of that log, at second 1000."""
+    clock = _Clock()
+    return Trimming(lambda: log, lambda: written, kept_s, clock), clock
+
+
+class TestLowest:
+    @given(jobs=st.lists(offsets, min_size=1, max_size=4), groups=st.lists(offsets, max_size=3), age=offsets,
+           checkpoint=st.none() | offsets)  # fmt: skip
+    def test_nobody_loses_what_is_still_needed(
+        self, jobs: list[int], groups: list[int], age: int, checkpoint: int | None
+    ) -> None:
+        """Whatever the offsets are, the log is kept from the lowest on; without a checkpoint all of it."""
+        written = {(f"job{n}", 3): offset for n, offset in enumerate(jobs)}
+        committed = {f"group{n}": {3: offset} for n, offset in enumerate(groups)}
+        held = lowest(3, written, committed, checkpoint, age)
+        assert held.offset == min([*jobs, *groups, age, checkpoint or 0])
+
+    @pytest.mark.parametrize(
+        ("written", "committed", "by"),
+        [
+            ({("a", 0): 90, ("b", 1): 90}, {}, "job b"),  # b has not written anything of partition 0
+            ({("a", 0): 90}, {"g": {1: 50}}, "group g"),  # reads the topic, and has not read this partition
+            ({("a", 0): 90}, {"g": {0: 0}}, "group g"),
+        ],
+    )
+    def test_who_has_not_begun_holds_everything(
+        self, written: dict[Any, Any], committed: dict[str, dict[int, int]], by: str
+    ) -> None:
+        """A job or group that is known, but not in this partition, may need it from its start."""
+        assert lowest(0, written, committed, 80, 70) == Held(0, by)
+
+
+class TestTrimming:
+    def test_old_records_that_have_landed_go_but_the_last(self) -> None:
+        """And the next look is an interval later."""
+        log = _Log(900, [100, 600, 850])
+        log.committed = {"other": {0: 700}}
+        subject, clock = trimming(log, {("job", 0): chain(800)}, 100)
+        assert subject.step() == "deleted 99 records of the log that everybody has consumed"
+        assert (log.start, log.closed) == (99, 1)
+        assert subject.fields() == {
+            "log_records_deleted": 99, "log_kept_from": {"0": [100, "the bridges' oldest checkpoint"]}
+        }  # fmt: skip
+        log.values = log.values[1:]
+        assert subject.step() is None
+        clock.now_s += INTERVAL_S
+        assert subject.step() == "deleted 500 records of the log that everybody has consumed"
+        assert log.start == 599
+
+    def test_young_records_stay(self) -> None:
+        """Whatever has written: the age is the log's own append time."""
+        log = _Log(900, [900])
+        subject, _ = trimming(log, {("job", 0): chain(900)}, 400)
+        assert subject.step() == "deleted 599 records of the log that everybody has consumed"
+        assert subject.fields()["log_kept_from"] == {"0": [600, "its age"]}
+
+    @pytest.mark.parametrize("stands", [chain(800, "gone"), chain(800, content=b"other"), chain(901)])
+    def test_what_was_landed_of_another_history_counts_for_nothing(self, stands: Checkpoint) -> None:
+        """A topic made anew, or a log set back, which has grown again or not, holds what the lake has never had."""
+        log = _Log(900, [900])
+        subject, _ = trimming(log, {("job", 0): stands}, 0)
+        assert subject.step() is None
+        assert subject.fields()["log_kept_from"] == {"0": [0, "job job"]}
+
+    def test_a_checkpoint_of_another_history_counts_for_nothing(self) -> None:
+        """Bridges have not written one of the log as it is."""
+        log = _Log(900, [850])
+        log.content = b"other"
+        subject, _ = trimming(log, {("job", 0): chain(800, content=b"other")}, 0)
+        assert subject.step() is None
+        assert subject.fields()["log_kept_from"] == {"0": [0, "the bridges' oldest checkpoint"]}
+
+    def test_a_checkpoint_may_go_while_they_are_read(self) -> None:
+        """Bridges delete their oldest at any moment; then the others are looked at."""
+        log = _Log(1000, [200, 400, 600])
+        log.deletes_checkpoint = True
+        subject, _ = trimming(log, {("job", 0): chain(900)}, 0)
+        assert subject.step() == "deleted 399 records of the log that everybody has consumed"
+
+    def test_nothing_goes_before_anything_has_landed(self) -> None:
+        """A lake without a chain says nothing about what has written."""
+        log = _Log(900, [900])
+        subject, _ = trimming(log, {}, 0)
+        assert subject.step() is None
+        assert log.start == 0
+
+
+def kept(offset: int, position: int, topic_id: str = TOPIC) -> Kept:
+    """A checkpoint."""
+    return Kept(position, Checkpoint(2, topic_id, offset, b"", 1))
+
+
+def test_the_last_checkpoints_are_kept() -> None:
+    """As many as CHECKPOINTS_KEPT up to the one that counts, whatever a paused bridge has written between."""
+    few = [kept(n, n) for n in range(CHECKPOINTS_KEPT)]
+    assert positions_kept(few, few[-1]) == list(range(CHECKPOINTS_KEPT))
+    many = [kept(n, n) for n in range(30)]
+    assert positions_kept(many, many[20]) == list(range(21 - CHECKPOINTS_KEPT, 21))
+    others = [kept(n, n, "gone") for n in range(5)] + [kept(9, 5)]
+    assert positions_kept(others, others[-1]) == [5]
+
+
+class _Busy:
+    """Upkeep of a lake that always has something to merge."""
+
+    def __init__(self) -> None:
+        self.report = Report(elected=True)
+
+    def step(self, _rest: object) -> str:
+        return "merged"
+
+
+def test_a_lake_that_is_always_busy_does_not_keep_the_log_from_being_trimmed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else the log would grow until its disk is full, where most is written."""
+    monkeypatch.setattr("stream_jobs.worker.maintenance_thread._IDLE_S", 0.001)
+    log = _Log(900, [850])
+    subject, _ = trimming(log, {("job", 0): chain(800)}, 100)
+    upkeep = UpkeepThread(_Busy, 1.0, ManualClock(), pytest.fail, trimming=subject)
+    upkeep.start()
+    until(lambda: log.start > 0, what="the log to be trimmed")
+    upkeep.close()

@@ -1,0 +1,209 @@
+"""The worker at an IN marker: it waits for the lake, other partitions go on, and it goes on by itself."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.shard_tables import first_table
+from edgewater.protocol.sharding import shard_of
+from edgewater.protocol.wire import Header, Kind, encode_marker, message_header
+from stream_jobs.checkpoints.restore import header_of
+from stream_jobs.worker.record_buffer import Buffer, Offer, Record
+from stream_jobs.worker.resume_position import Partition
+from stream_jobs.worker.shard_handover import Handovers, Waiting, waiting_at
+from tests.kit.wait import until_async
+from tests.kit.worker_world import Link, MemoryLog, epoch, expected_rows, readings_message
+from tests.unit.stream_jobs.worker.test_service import World, run
+
+DEVICE = next(f"dev-{n}" for n in range(1000) if first_table(2).partitions[shard_of(f"dev-{n}")] == 0)
+OTHER = next(f"dev-{n}" for n in range(1000) if first_table(2).partitions[shard_of(f"dev-{n}")] == 1)
+SHARD = shard_of(DEVICE)
+
+
+def _moved(world: World, batches: int = 3, after: int = 2) -> list[tuple[str, int, int]]:
+    """A device's batches in partition 0 up to OUT, and after IN in partition 1, beside another device's there."""
+    made = []
+    dedup = PartitionDedup(0, first_table(2).partitions)
+    for seq in range(1, batches + 1):
+        world.log.append(0, readings_message(DEVICE, seq, rows=2))
+        made.append((DEVICE, seq, 2))
+    world.log.append(0, encode_marker(Kind.OUT, shard=SHARD, table_number=2))
+    for record in world.log.records[0]:
+        dedup.apply(record.offset, record.append_time_ms, header_of(record.value)[0])
+    world.log.append(1, readings_message(OTHER, 1, rows=2))
+    world.log.append(
+        1,
+        encode_marker(
+            Kind.IN, shard=SHARD, table_number=2, out_partition=0, out_offset=batches, state=dedup.shard_state(SHARD)
+        ),
+    )
+    for seq in range(batches + 1, batches + after + 1):
+        world.log.append(1, readings_message(DEVICE, seq, rows=2))
+        made.append((DEVICE, seq, 2))
+    world.log.append(1, readings_message(OTHER, 2, rows=2))
+    return [*made, (OTHER, 1, 2), (OTHER, 2, 2)]
+
+
+def test_a_worker_waits_at_in_until_the_other_partition_is_in_the_lake() -> None:
+    """Partition 1 alone lands what is before IN and no more; when partition 0 has written OUT, it goes on itself."""
+    world = World(partitions=2)
+    made = _moved(world)
+
+    async def story() -> None:
+        await world.service.assigned([1])
+        world.positions = {1: 0}
+        await world.deliver()
+        await until_async(lambda: bool(world.service._waiting and world.lake.row_count("readings")), "the wait")
+        assert [row["device"] for row in world.lake.rows("readings")] == [OTHER] * 2
+        assert world.service._fields("")["moving"] == [
+            f"partition 1 waits at 1 for shard {SHARD} of partition 0 up to 3"
+        ]
+        # Another worker's chain of partition 0 gets past OUT.
+        other = world.worker()
+        await other.assigned([0])
+        for record in world.log.records[0]:
+            await other.offer(Record(0, record.offset, record.append_time_ms, record.value))
+        await other._step()
+        await until_async(lambda: {1: 1} in world.sought, "the seek back to IN")
+        await world.deliver()
+        await until_async(lambda: world.written(made), "everything")
+        other._stepper.shutdown()
+
+    run(world, story)
+    assert world.lake.identities() == expected_rows(made)
+    seqs = [row["seq"] for row in world.lake.rows("readings") if row["device"] == DEVICE and row["row"] == 0]
+    assert seqs == [1, 2, 3, 4, 5]
+
+
+def test_both_partitions_in_one_worker_and_one_step() -> None:
+    """OUT and IN come in the same step: IN waits for the next, nothing hangs, all land once and in order."""
+    world = World(partitions=2)
+    made = _moved(world)
+
+    async def story() -> None:
+        await world.service.assigned([0, 1])
+        world.positions = {0: 0, 1: 0}
+        await world.deliver()
+        await until_async(lambda: {1: 1} in world.sought, "the seek back to IN")
+        await world.deliver()
+        await until_async(lambda: world.written(made), "everything")
+
+    run(world, story)
+    assert world.lake.identities() == expected_rows(made)
+
+
+def test_a_held_partition_leaves_room_for_the_others() -> None:
+    """What is behind IN is dropped and not taken, so that the buffer cannot be full of it."""
+    buffer = Buffer(10_000)
+    buffer.expect({0: 0, 1: 0})
+    for offset in range(5):
+        buffer.offer(Record(1, offset, 0, b"x" * 100))
+    buffer.hold(1, 2)
+    assert buffer.bytes == 0
+    assert buffer.offer(Record(1, 5, 0, b"y")) is Offer.HELD
+    assert buffer.offer(Record(0, 0, 0, b"z")) is Offer.TAKEN
+    assert buffer.release(1) == 2
+    assert buffer.offer(Record(1, 2, 0, b"x")) is Offer.TAKEN
+
+
+def _head(dedup: PartitionDedup, topic_id: str, last_record_crc: int = 0) -> Link:
+    return Link(
+        job="", partition=0, origin_transaction=0, offset=dedup.next_offset, topic_id=topic_id,
+        last_record_crc=last_record_crc,
+        state=dedup.to_bytes(), transaction=1,
+    )  # fmt: skip
+
+
+def test_what_ends_a_wait() -> None:
+    """The chain's offset beyond OUT, unless the log was truncated and has other records there; a state that has given
+    the shard up (a rewound log); OUT deleted from the log."""
+    log = MemoryLog(2)
+    log.append(0, *[b"x"] * 12)
+    waiting = Waiting(1, 0, SHARD, 2, 0, 10)
+    heads: dict[int, Link] = {}
+    handovers = Handovers(heads.get, lambda: log)
+    assert not handovers.passed(waiting, log.id)
+    dedup = PartitionDedup(0, first_table(2).partitions)
+    dedup.next_offset = 10
+    heads[0] = _head(dedup, log.id)
+    assert not handovers.passed(waiting, log.id)
+    dedup.next_offset = 11
+    heads[0] = _head(dedup, log.id, 1)
+    assert not handovers.passed(waiting, log.id)
+    heads[0] = _head(dedup, log.id, log.records[0][10].crc32)
+    assert not handovers.passed(waiting, "another topic")
+    assert handovers.passed(waiting, log.id)
+    handovers.forget()
+    dedup.next_offset = 4
+    dedup._move(4, _header(Kind.OUT, 2), b"")
+    heads[0] = _head(dedup, log.id, 1)
+    assert not handovers.passed(waiting, log.id)
+    heads[0] = _head(dedup, log.id, log.records[0][3].crc32)
+    assert handovers.passed(waiting, log.id)
+    heads.clear()
+    handovers.forget()
+    log.delete_before(0, 10)
+    assert not handovers.passed(waiting, log.id)
+    log.delete_before(0, 11)
+    assert handovers.passed(waiting, log.id)
+
+
+def test_a_shard_goes_on_from_what_the_lake_has() -> None:
+    """The log was truncated and OUT and IN are written anew, with less than had been written by way of the old
+    partition."""
+    table = first_table(2).partitions
+    name = next(f"dev-{n}" for n in range(100) if table[shard_of(f"dev-{n}")] == 0)
+    old, new, shard = PartitionDedup(0, table), PartitionDedup(1, table), shard_of(name)
+    state = old.shard_state(shard)
+    for offset in range(3):
+        old.apply(offset, 0, header_of(readings_message(name, offset + 1))[0])
+    old.apply(3, 0, message_header(encode_marker(Kind.OUT, shard=shard, table_number=2)))
+    marker = encode_marker(Kind.IN, shard=shard, table_number=2, out_partition=0, out_offset=0, state=state)
+    log = MemoryLog(2)
+    log.append(0, *[b"x"] * 4)
+    handovers = Handovers({0: _head(old, log.id, log.records[0][3].crc32)}.get, lambda: log)
+    partition = Partition(1, new, 0, log.id, 0)
+    ready, waits = handovers.split({1: partition}, {1: [Record(1, 0, 0, marker)]})
+    assert (len(ready[1]), waits) == (1, [])
+    header, body = header_of(marker)
+    new.apply(0, 0, header, bytes(body))
+    assert new.owns(name)
+    assert new.acknowledged(name, epoch()) == 3
+
+
+def _header(kind: Kind, number: int) -> Header:
+    return message_header(encode_marker(kind, shard=SHARD, table_number=number))
+
+
+def test_only_in_markers_are_waited_at() -> None:
+    """Batches, OUT, garbage that begins like a marker: none of them."""
+    assert waiting_at(Record(1, 0, 0, readings_message(DEVICE, 1, epoch_id=epoch()))) is None
+    assert waiting_at(Record(1, 0, 0, encode_marker(Kind.OUT, shard=1, table_number=2))) is None
+    assert waiting_at(Record(1, 0, 0, b"\xedG\0\0\5")) is None
+    found = waiting_at(Record(1, 7, 0, encode_marker(Kind.IN, shard=1, table_number=2, out_partition=3, out_offset=9)))
+    assert found == Waiting(1, 7, 1, 2, 3, 9)
+
+
+def test_each_in_goes_on_from_what_the_lake_has_then() -> None:
+    """Two shards leave one partition, and the lake has written more between their IN markers."""
+    table = first_table(2).partitions
+    names = [f"dev-{n}" for n in range(100) if table[shard_of(f"dev-{n}")] == 0][:2]
+    old, new, log, heads = PartitionDedup(0, table), PartitionDedup(1, table), MemoryLog(2), dict[int, Link]()
+    states = {name: old.shard_state(shard_of(name)) for name in names}
+    log.append(0, *[b"x"] * 12)
+    handovers = Handovers(heads.get, lambda: log)
+    for number, name in enumerate(names):
+        shard = shard_of(name)
+        for seq in range(1, 4):
+            old.apply(old.next_offset, 0, header_of(readings_message(name, seq))[0])
+        old.apply(old.next_offset, 0, message_header(encode_marker(Kind.OUT, shard=shard, table_number=2)))
+        head = _head(old, log.id, log.records[0][old.next_offset - 1].crc32)
+        heads[0] = replace(head, transaction=number + 1)
+        marker = encode_marker(Kind.IN, shard=shard, table_number=2, out_partition=0, out_offset=0, state=states[name])
+        record = Record(1, number, 0, marker)
+        ready, waits = handovers.split({1: Partition(1, new, number, log.id, 0)}, {1: [record]})
+        assert (len(ready[1]), waits) == (1, [])
+        header, body = header_of(marker)
+        new.apply(number, 0, header, bytes(body))
+        assert new.acknowledged(name, epoch()) == 3, name

@@ -1,0 +1,115 @@
+"""A transaction is repeated while the lake cannot, and given up when nobody waits for it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from edgewater.errors import FencedError, RetryError
+from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.wire import message_header
+from lake.commits import open_commits
+from lake.tables.staging import Link as StoredLink
+from stream_jobs.worker.resume_position import Partition
+from stream_jobs.worker.step import Phases
+from stream_jobs.worker.step_commit import GivenUpError, commit, repeated
+from tests.kit.worker_world import ALL_MINE, Link, MemoryLake, readings_message
+
+
+def once(action: Callable[[], Any]) -> Any:
+    """No repetition."""
+    return action()
+
+
+def partition(offset: int = 5, transaction: int = 0) -> Partition:
+    """A partition at `offset`."""
+    found = Partition(0, PartitionDedup(0, ALL_MINE), transaction, "t", 9)
+    found.dedup.next_offset = offset
+    return found
+
+
+def test_a_commit_moves_the_chain() -> None:
+    """The link has the origin, the next offset, the last record's checksum and the dedup state; then this is the
+    origin."""
+    lake, mine = MemoryLake(), partition()
+    number = commit(lake, {}, [mine], job="j", phases=Phases(), retry=once, link=Link)
+    head = lake.chain("j", 0)
+    assert head is not None
+    assert (head.transaction, head.offset, head.topic_id, head.last_record_crc) == (number, 5, "t", 9)
+    assert PartitionDedup.from_bytes(head.state).next_offset == 5
+    assert mine.transaction == number
+    mine.dedup.next_offset = 8
+    assert commit(lake, {}, [mine], job="j", phases=Phases(), retry=once, link=Link) == number + 1
+
+
+def test_an_old_origin_is_fenced() -> None:
+    """Who works on a state that is not the chain's last changes nothing."""
+    lake = MemoryLake()
+    for transaction in (0, 1):
+        commit(lake, {}, [partition(5 + transaction, transaction)], job="j", phases=Phases(), retry=once, link=Link)
+    with pytest.raises(FencedError):
+        commit(lake, {}, [partition(9, 1)], job="j", phases=Phases(), retry=once, link=Link)
+    assert lake.transactions == 2
+
+
+def test_repeated_until_it_works() -> None:
+    """RetryErrors are reported and repeated after a pause that a wake-up shortens; success reports an empty text."""
+    told: list[str] = []
+    set_at_pauses: list[bool] = []
+
+    class Woken(threading.Event):
+        def wait(self, timeout: float | None = None) -> bool:
+            set_at_pauses.append(self.is_set())
+            return super().wait(timeout)
+
+    woken = Woken()
+
+    def action() -> int:
+        woken.set()
+        if len(told) < 3:
+            raise RetryError(f"full {len(told)}")
+        return 42
+
+    assert repeated(action, lambda: False, woken, told.append) == 42
+    assert told == ["full 0", "full 1", "full 2", ""]
+    assert set_at_pauses == [True] * 3
+
+
+def test_given_up() -> None:
+    """As soon as nobody waits, the repetition ends with GivenUpError."""
+    woken = threading.Event()
+
+    def action() -> int:
+        raise RetryError("full")
+
+    with pytest.raises(GivenUpError, match="full"):
+        repeated(action, lambda: True, woken, lambda _: None)
+
+
+@pytest.mark.slow
+def test_a_large_state_is_kept_as_what_changed(tmp_path: Path) -> None:
+    """Of 2,000 devices, 60 are heard between two transactions: that costs little, and whoever takes the partition up
+    has all of them; now and then the whole is written anew."""
+    with open_commits(tmp_path / "lake", create=True) as lake:
+        mine, offset, wholes = partition(0), 0, 0
+        for number in range(1, 45):
+            devices = range(2000) if number == 1 else range(number * 60, number * 60 + 60)
+            for device in devices:
+                header = message_header(readings_message(f"dev-{device % 2000}", number, rows=1, epoch_id=number))
+                mine.dedup.apply(offset, 1, header)
+                offset += 1
+            commit(lake, {}, [mine], job="j", phases=Phases(), retry=once, link=StoredLink)
+            head = lake.chain("j", 0)
+            assert PartitionDedup.from_bytes(head.state).to_bytes() == mine.dedup.to_bytes()
+            wholes += mine.dedup.changes() is not None and len(head.state) == mine.whole_bytes
+        lake.publish()
+        assert 1 < wholes < 10
+        written = sum(path.stat().st_size for path in (tmp_path / "lake").rglob("*") if path.is_file())
+        assert written < 44 * len(mine.dedup.to_bytes()) / 4
+        with open_commits(tmp_path / "lake") as again:
+            assert again.chain("j", 0).state == lake.chain("j", 0).state
+            assert not again.examine(patience_s=0).findings

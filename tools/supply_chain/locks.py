@@ -1,0 +1,90 @@
+"""Whether everything that is fetched is pinned: Python packages with hashes, Maven's artifacts by exact versions.
+
+`complete` asks uv to resolve pyproject.toml anew with the lock's own versions preferred: what comes out is the lock,
+unless a requirement is missing in it, is no longer wanted, or is outside of pyproject's bounds.
+
+**Delivery**: the lock is not changed. **Bounds**: RESOLVE_TIMEOUT_S.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path
+
+from .verdicts import Verdict
+
+__all__ = ["complete", "loose_versions", "pinned", "unhashed"]
+
+RESOLVE_TIMEOUT_S = 120.0
+LISTS = ("requirements/*.txt", "tests/conformance/old-clients/*.txt", "tests/kit/spark/*.txt")
+POMS = ("edgewater_server/kafka/pom.xml", "tests/conformance/java/pom.xml", "tests/kit/spark/pom.xml")
+_BLOCK = re.compile(r"^([A-Za-z0-9].*?)(?=^\S|\Z)", re.MULTILINE | re.DOTALL)
+_OPTIONS = ("--all-extras", "--group", "dev", "--universal", "--python-version", "3.11", "--generate-hashes")
+
+
+def _requirements(text: str) -> set[str]:
+    """The first line of each requirement: name, version and marker."""
+    return {block.partition("\n")[0].rstrip(" \\") for block in _BLOCK.findall(text)}
+
+
+def complete(root: Path, lock: Path) -> Verdict:
+    """Whether `lock` is what `pyproject.toml` in `root` asks for."""
+    with tempfile.TemporaryDirectory(prefix="edgewater-lock-") as folder:
+        again = Path(folder, "dev.txt")
+        again.write_bytes(lock.read_bytes())
+        # Whom the machine trusts, as pip does: a company's proxy may stand before the index.
+        uv = [sys.executable, "-m", "uv", "--quiet", "--system-certs"]
+        done = subprocess.run(
+            [*uv, "pip", "compile", "pyproject.toml", *_OPTIONS, "--output-file", str(again)],
+            cwd=root, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=RESOLVE_TIMEOUT_S, check=False,
+        )  # fmt: skip
+        if done.returncode != 0:
+            return Verdict(False, ("uv cannot resolve pyproject.toml:", *done.stderr.strip().splitlines()))
+        old, new = _requirements(lock.read_text("utf-8")), _requirements(again.read_text("utf-8"))
+    if old == new:
+        return Verdict(True, (f"{lock.name} is what pyproject.toml asks for: {len(old)} packages",))
+    lines = [f"{lock.name} is not what pyproject.toml asks for (- locked, + wanted); run `make lock`"]
+    return Verdict(
+        False, (*lines, *(f"- {one}" for one in sorted(old - new)), *(f"+ {one}" for one in sorted(new - old)))
+    )
+
+
+def unhashed(text: str) -> list[str]:
+    """The requirements of a list that are not one version with at least one SHA-256."""
+    return [
+        block.partition("\n")[0]
+        for block in _BLOCK.findall(text)
+        if "--hash=sha256:" not in block or not re.match(r"[\w.\[\],-]+==[\w.!+]+(\s|$)", block)
+    ]
+
+
+def loose_versions(pom: str) -> list[str]:
+    """The versions of a pom that another build may read differently: ranges, LATEST, RELEASE, snapshots."""
+    return [
+        version
+        for version in re.findall(r"<version>([^<]*)</version>", pom)
+        if re.search(r"[\[\](),]|LATEST|RELEASE|SNAPSHOT", version)
+    ]
+
+
+def pinned(root: Path) -> Verdict:
+    """Whether each list of packages and each pom says exactly what is fetched."""
+    lists = _found(root, LISTS)
+    wrong = [f"{path.relative_to(root)}: {one}" for path in lists for one in unhashed(path.read_text("utf-8"))]
+    poms = _found(root, POMS)
+    wrong += [f"{path.relative_to(root)}: {one}" for path in poms for one in loose_versions(path.read_text("utf-8"))]
+    if wrong:
+        return Verdict(False, ("not pinned, or without a hash:", *wrong))
+    return Verdict(True, (f"{len(lists)} lists of Python packages pinned with hashes, {len(poms)} poms with versions",))
+
+
+def _found(root: Path, patterns: Iterable[str]) -> list[Path]:
+    found = {pattern: sorted(root.glob(pattern)) for pattern in patterns}
+    missing = [pattern for pattern, paths in found.items() if not paths]
+    if missing:
+        raise FileNotFoundError(f"nothing matches {', '.join(missing)}; mend the patterns in {Path(__file__).name}")
+    return [path for paths in found.values() for path in paths]
