@@ -110,19 +110,28 @@ class Agent:
         )
         self._warm = WarmParent()
         self._supervisor = Supervisor(
-            sources, self._submit, self._clock, batch_rows=settings.batch_rows,
+            sources,
+            self._submit,
+            self._clock,
+            batch_rows=settings.batch_rows,
             flush_interval_s=settings.flush_interval_s,
             want=lambda filters: self._calls.want(filters),  # noqa: PLW0108 - there is no sender yet
             http=HttpSettings(
                 settings.http_host, settings.http_port, settings.http_body_bytes_max, settings.http_connections_max
             ),
             start=self._warm.start,
-        )  # fmt: skip
+        )
         self.sender = Sender(
-            self._spool, uplink, reconnect, connect=self._connect, clock=self._clock, answer=self._supervisor.answer,
-            subscribed=self._supervisor.subscribed, commit_interval_s=settings.spool_commit_interval_s,
+            self._spool,
+            uplink,
+            reconnect,
+            connect=self._connect,
+            clock=self._clock,
+            answer=self._supervisor.answer,
+            subscribed=self._supervisor.subscribed,
+            commit_interval_s=settings.spool_commit_interval_s,
             clock_keeper=keeper_for(self._spool, Machine(), settings.clock_wait_s),
-        )  # fmt: skip
+        )
         self._calls = Answering(settings, self._supervisor, self.sender, lambda: self.status_fields("running"))
         self._connect.take = self._calls.take
         self._files = {source: _content(source) for source in sources if not source.builtin}
@@ -135,9 +144,14 @@ class Agent:
 
     def _submit(self, token: Token, function: str, version: bytes, batch: Batch) -> None:
         new = NewBatch(
-            batch.stream, batch.rows, batch.body, function, version,
-            self._priorities.get(batch.stream, PRIORITY_DEFAULT), batch.trace,
-        )  # fmt: skip
+            batch.stream,
+            batch.rows,
+            batch.body,
+            function,
+            version,
+            self._priorities.get(batch.stream, PRIORITY_DEFAULT),
+            batch.trace,
+        )
         self.sender.submit(Submitted(token, new))
 
     # -- running -----------------------------------------------------------------------------------------------
@@ -308,9 +322,15 @@ class Connector:
 
     def __call__(self, url: str, deliver: Callable[[Event], None]) -> Connection:
         return Connection(
-            url, client_id=self._client_id, topic=self._topic, deliver=deliver, take=self.take, tls=self._tls,
-            queued_bytes_max=self._settings.unacked_bytes_max, version=self._settings.mqtt_version,
-        )  # fmt: skip
+            url,
+            client_id=self._client_id,
+            topic=self._topic,
+            deliver=deliver,
+            take=self.take,
+            tls=self._tls,
+            queued_bytes_max=self._settings.unacked_bytes_max,
+            version=self._settings.mqtt_version,
+        )
 
 
 def _as_stop(failure: BaseException) -> BaseException:

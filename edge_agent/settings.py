@@ -33,9 +33,10 @@ class AgentSettings:
 
     device: str = setting("", help="name of this device; empty: the identity's, or the host's name")
     mqtt: str = setting(
-        MQTT_URL_DEFAULT, help="brokers, mqtt://[user:password@]host:port[;weight=N], separated by commas",
+        MQTT_URL_DEFAULT,
+        help="brokers, mqtt://[user:password@]host:port[;weight=N], separated by commas",
         was=("mqtt_urls",),
-    )  # fmt: skip
+    )
     join: str = setting(
         "",
         help="HOST:PORT#TOKEN as `edgewater up --host 0.0.0.0` prints it, instead of mqtt and identity",
@@ -46,9 +47,11 @@ class AgentSettings:
     )
     balancing: str = setting("round-robin", help="how to choose among several brokers", choices=STRATEGIES)
     broker_return_s: float = setting(
-        120.0, help="go back to a broker that failed within so long after it works again; 0: stay where it is",
-        minimum=0, maximum=86_400,
-    )  # fmt: skip
+        120.0,
+        help="go back to a broker that failed within so long after it works again; 0: stay where it is",
+        minimum=0,
+        maximum=86_400,
+    )
     mqtt_version: str = setting("3.1.1", help="MQTT protocol version", choices=("3.1.1", "5"))
     dir: Path = setting(Path("edgewater-agent"), help="folder of the spool, one for each agent")
     run_dir: str = setting("", help="folder for the status file; empty: none is written")
@@ -56,29 +59,36 @@ class AgentSettings:
     spool_bytes_max: int = setting(
         256 * limits.MIB, help="what the spool may hold", minimum=8 * limits.MIB, maximum=1 << 50
     )
-    spool_policy: str = setting("reject", help="what to do when the spool is full; reject lets functions wait",
-                                choices=POLICIES)  # fmt: skip
+    spool_policy: str = setting(
+        "reject", help="what to do when the spool is full; reject lets functions wait", choices=POLICIES
+    )
     stream_priorities: str = setting(
         "", help=f"stream=0 (most important) to {PRIORITIES - 1}, separated by commas; others have {PRIORITY_DEFAULT}"
     )
     compress: bool = setting(True, help="compress batches (zlib), about half the bytes for 0.15 ms a batch of 1000")
     ledger: bool = setting(False, help="keep a copy of every accepted batch for checkers; grows without bound")
     clock_wait_s: float = setting(
-        60.0, help="rows of a device whose clock is not set wait so long for that once a bridge answers, then go out "
-        "marked; 0: take the clock as it is", minimum=0, maximum=86_400,
-    )  # fmt: skip
+        60.0,
+        help="rows of a device whose clock is not set wait so long for that once a bridge answers, then go out "
+        "marked; 0: take the clock as it is",
+        minimum=0,
+        maximum=86_400,
+    )
     unacked_bytes_max: int = setting(
-        limits.UNACKED_BYTES_MAX_DEFAULT, help="bytes under way and not yet acknowledged",
-        minimum=2 * limits.BATCH_BYTES_MAX, maximum=1 << 30,
-    )  # fmt: skip
+        limits.UNACKED_BYTES_MAX_DEFAULT,
+        help="bytes under way and not yet acknowledged",
+        minimum=2 * limits.BATCH_BYTES_MAX,
+        maximum=1 << 30,
+    )
     stall_s: float = setting(2.0, help="ask the bridge after so long without progress", minimum=0.1, maximum=60)
     flush_interval_s: float = setting(0.2, help="a batch waits at most so long for more rows", minimum=0, maximum=60)
     spool_commit_interval_s: float = setting(
         1.0,
         help="write to the spool's disk at most so often, unless a function would have to wait; what waits for it is "
         "not accepted yet (flash: 10 s)",
-        minimum=0, maximum=60,
-    )  # fmt: skip
+        minimum=0,
+        maximum=60,
+    )
     batch_rows: int = setting(1000, help="a batch of single rows has at most so many", minimum=1, maximum=16_384)
     http_host: str = setting("127.0.0.1", help="address at which WSGI functions are served; there is no authentication")
     http_port: int = setting(
@@ -94,9 +104,11 @@ class AgentSettings:
         100, help="connections at once to a WSGI function; further ones wait", minimum=1, maximum=10_000
     )
     calls: str = setting(
-        "auto", help="whether a gateway may call functions and read the log; auto: where each broker is on this "
-        "machine or reached with identity", choices=("auto", "on", "off"),
-    )  # fmt: skip
+        "auto",
+        help="whether a gateway may call functions and read the log; auto: where each broker is on this "
+        "machine or reached with identity",
+        choices=("auto", "on", "off"),
+    )
     weight: float = setting(1.0, help="this device's share of calls, for weighted and hash", minimum=0, maximum=1000)
     drain_timeout_s: float = setting(
         0.0, help="on SIGTERM: keep sending for so long; exit status 3 when batches remain", minimum=0, maximum=86_400

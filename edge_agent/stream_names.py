@@ -50,8 +50,12 @@ class StreamNames:
         unmatched = [(setting, stream) for setting, stream in named if stream not in written]
         return [
             UnmatchedName(
-                f"{setting} on {self._device}", "stream", stream, "no function of this device writes",
-                find_nearest(stream, written), list_examples(written),
+                f"{setting} on {self._device}",
+                "stream",
+                stream,
+                "no function of this device writes",
+                find_nearest(stream, written),
+                list_examples(written),
             )
             for setting, stream in unmatched[:WARNINGS_MAX]
-        ]  # fmt: skip
+        ]

@@ -43,9 +43,18 @@ class WebServer(uvicorn.Server):
 
     def __init__(self, app: Any, tls: ssl.SSLContext | None, end_s: int) -> None:
         config = uvicorn.Config(
-            app, loop="asyncio", http=_Protocol, ws="none", lifespan="off", log_config=None, log_level="warning",
-            access_log=False, server_header=False, proxy_headers=False, timeout_graceful_shutdown=end_s,
-        )  # fmt: skip
+            app,
+            loop="asyncio",
+            http=_Protocol,
+            ws="none",
+            lifespan="off",
+            log_config=None,
+            log_level="warning",
+            access_log=False,
+            server_header=False,
+            proxy_headers=False,
+            timeout_graceful_shutdown=end_s,
+        )
         config.load()
         config.ssl = tls
         super().__init__(config)

@@ -18,13 +18,17 @@ BOOTSTRAP_DEFAULT = "127.0.0.1:9092"
 def add_log_options(parser: argparse.ArgumentParser, dir_help: str) -> None:
     """`--bootstrap-servers`, `--identity` and `--dir`: where the log is, and who asks it."""
     parser.add_argument(
-        "--bootstrap-servers", default="", metavar="HOST:PORT,...",
+        "--bootstrap-servers",
+        default="",
+        metavar="HOST:PORT,...",
         help=f"the log (default: that of --dir, or {BOOTSTRAP_DEFAULT})",
-    )  # fmt: skip
+    )
     parser.add_argument(
-        "--identity", default="", metavar="DIR",
+        "--identity",
+        default="",
+        metavar="DIR",
         help="folder with a key, certificate and authorities, for a log that speaks TLS",
-    )  # fmt: skip
+    )
     parser.add_argument("--dir", type=Path, default=None, metavar="DIR", help=dir_help)
 
 

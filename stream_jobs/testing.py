@@ -42,9 +42,16 @@ FIRST_TS_US = 1_767_225_600_000_000
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
 _TEXT = pa.dictionary(pa.int32(), pa.string())
 _PROVENANCE_TYPES = {
-    "device": _TEXT, "epoch": pa.int64(), "seq": pa.int64(), "row": pa.int32(), "function": _TEXT,
-    "function_version": _TEXT, "received_at": _TIMESTAMP, "trace": _TEXT, "unset_clock": _TEXT,
-}  # fmt: skip
+    "device": _TEXT,
+    "epoch": pa.int64(),
+    "seq": pa.int64(),
+    "row": pa.int32(),
+    "function": _TEXT,
+    "function_version": _TEXT,
+    "received_at": _TIMESTAMP,
+    "trace": _TEXT,
+    "unset_clock": _TEXT,
+}
 _SENT_TYPES = (_TIMESTAMP, pa.float64(), pa.int64(), pa.bool_(), pa.string())
 
 Given = Any

@@ -76,9 +76,15 @@ def run(*command: str | Path, timeout_s: float = 300.0) -> str:
     """Run a command in the repository's root with a bare environment; its standard output. Fails loudly."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     result = subprocess.run(
-        [str(part) for part in command], cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, capture_output=True,
-        text=True, timeout=timeout_s, check=False,
-    )  # fmt: skip
+        [str(part) for part in command],
+        cwd=ROOT,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=timeout_s,
+        check=False,
+    )
     if result.returncode != 0:
         line = " ".join(str(part) for part in command)
         raise LightInstallError(f"{line} ended with {result.returncode}:\n{result.stdout}{result.stderr}")
@@ -135,9 +141,20 @@ def agent_memory_mb(binaries: Path, folder: Path) -> float:
     run_dir = folder / "run"
     with EmbeddedMqtt(run_dir) as broker, Acknowledger(broker.port, keep=False):
         command = [
-            binaries / "edgewater", "agent", "run", "--device", "light", "--mqtt", broker.url,
-            "--dir", folder / "agent", "--run-dir", run_dir, "--drain-timeout-s", "10",
-        ]  # fmt: skip
+            binaries / "edgewater",
+            "agent",
+            "run",
+            "--device",
+            "light",
+            "--mqtt",
+            broker.url,
+            "--dir",
+            folder / "agent",
+            "--run-dir",
+            run_dir,
+            "--drain-timeout-s",
+            "10",
+        ]
         # Of the developer's environment nothing may be found: neither its packages nor the working copy.
         agent = Product(run_dir, "agent-light", command, environment={"PYTHONPATH": "", "PYTHONNOUSERSITE": "1"})
         with agent:
@@ -176,8 +193,10 @@ def main() -> int:
     except (LightInstallError, AssertionError, subprocess.TimeoutExpired) as error:
         print(f"light install: {error}", file=sys.stderr)
         return 1
-    print(f"light install: {size:.1f} MB installed (limit {INSTALLED_MB_MAX}), {by_pip:.1f} MB by pip"
-          f" (limit {PIP_MB_MAX}), agent's PSS {share:.1f} MB (limit {PSS_MB_MAX:.0f})")  # fmt: skip
+    print(
+        f"light install: {size:.1f} MB installed (limit {INSTALLED_MB_MAX}), {by_pip:.1f} MB by pip"
+        f" (limit {PIP_MB_MAX}), agent's PSS {share:.1f} MB (limit {PSS_MB_MAX:.0f})"
+    )
     return 0 if size <= INSTALLED_MB_MAX and by_pip <= PIP_MB_MAX and share <= PSS_MB_MAX else 1
 
 

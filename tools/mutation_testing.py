@@ -26,9 +26,17 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 SOURCES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _OTHER: dict[type[ast.cmpop], str] = {
-    ast.Lt: "<=", ast.LtE: "<", ast.Gt: ">=", ast.GtE: ">", ast.Eq: "!=", ast.NotEq: "==",
-    ast.Is: "is not", ast.IsNot: "is", ast.In: "not in", ast.NotIn: "in",
-}  # fmt: skip
+    ast.Lt: "<=",
+    ast.LtE: "<",
+    ast.Gt: ">=",
+    ast.GtE: ">",
+    ast.Eq: "!=",
+    ast.NotEq: "==",
+    ast.Is: "is not",
+    ast.IsNot: "is",
+    ast.In: "not in",
+    ast.NotIn: "in",
+}
 _SAYS_ONLY = re.compile(
     r"crash_point\(|_?(log|logger|LOG|_LOG)\.|print\(|warnings\.|parser\.|.*\.add_argument\(|.*\.set_defaults\("
 )
@@ -121,9 +129,14 @@ def noticed(command: list[str], timeout_s: float) -> str:
     environment = os.environ | {"EDGEWATER_REQUIRE": "embedded", "PYTHONDONTWRITEBYTECODE": "1"}
     with tempfile.TemporaryFile("w+", errors="replace") as output:
         process = subprocess.Popen(
-            command, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT,
+            command,
+            cwd=ROOT,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
             start_new_session=True,
-        )  # fmt: skip
+        )
         try:
             if process.wait(timeout_s) in (0, 5):  # 5: none of them is quick
                 return ""

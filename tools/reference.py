@@ -28,15 +28,27 @@ _COLUMNS = """Each stream that devices send has a table of its name, with its ow
 where a row comes from: in `readings`, all from `device` on. `edgewater lake schema TABLE` shows any table."""
 _FIRST = {
     "agent": (
-        "device", "mqtt", "balancing", "identity", "dir", "spool_bytes_max", "spool_policy", "stream_priorities",
-        "flush_interval_s", "spool_commit_interval_s", "clock_wait_s", "http_host", "http_port", "drain_timeout_s",
+        "device",
+        "mqtt",
+        "balancing",
+        "identity",
+        "dir",
+        "spool_bytes_max",
+        "spool_policy",
+        "stream_priorities",
+        "flush_interval_s",
+        "spool_commit_interval_s",
+        "clock_wait_s",
+        "http_host",
+        "http_port",
+        "drain_timeout_s",
     ),
     "mqtt": ("host", "port", "identity", "grants", "connections_max"),
     "log": ("bytes_max",),
     "bridge": ("name", "partitions", "weight"),
     "worker": ("lake", "retention", "log_kept_s", "commit_interval_s", "upkeep_share"),
     "ca": ("host", "url"),
-}  # fmt: skip
+}
 """Section -> the settings that people change first."""
 
 

@@ -37,9 +37,12 @@ def add_file_options(group: argparse._ActionsContainer, names: Iterable[str]) ->
         metavar, help_text = FILE_OPTIONS[name]
         several = name in SEVERAL
         group.add_argument(
-            f"--{name}", action="append" if several else "store", default=[] if several else "", metavar=metavar,
+            f"--{name}",
+            action="append" if several else "store",
+            default=[] if several else "",
+            metavar=metavar,
             help=help_text,
-        )  # fmt: skip
+        )
 
 
 def file_options(arguments: argparse.Namespace, names: Iterable[str] | None = None) -> Options:

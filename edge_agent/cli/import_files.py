@@ -57,8 +57,13 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
     add("--device", default="", metavar="NAME", help="whose readings these are (default: the file's name)")
     add("--device-column", default="", metavar="COLUMN", help="the column that names each row's device")
     add("--timezone", default="", metavar="NAME", help="of times that do not say theirs, as Europe/Berlin (else UTC)")
-    add("--dir", type=Path, default=DIRECTORY_DEFAULT, metavar="DIR",
-        help="the directory of `edgewater up` (default: %(default)s)")  # fmt: skip
+    add(
+        "--dir",
+        type=Path,
+        default=DIRECTORY_DEFAULT,
+        metavar="DIR",
+        help="the directory of `edgewater up` (default: %(default)s)",
+    )
     add("--mqtt", default="", metavar="URL", help="a broker elsewhere; what was sent is still remembered in --dir")
     add("--again", action="store_true", help="take a file once more that is there")
     add("--timeout-s", type=float, default=30.0, metavar="S", help="give up after so long without progress (30)")
@@ -91,9 +96,10 @@ def _files(named: Sequence[Path], directory: Path) -> Iterator[Path]:
         for folder, below, names in os.walk(path):
             here = Path(folder)
             below[:] = sorted(
-                name for name in below
+                name
+                for name in below
                 if not name.startswith(".") and not (here / name / "up.lock").exists() and here / name != directory
-            )  # fmt: skip
+            )
             for name in sorted(names):
                 if not name.startswith("."):
                     found = True
@@ -339,9 +345,12 @@ class _Bringing(_Each):
         options, device = self.answers.options(), self.arguments.device
         while True:
             wanted = Wanted(
-                path=path, device=device or default_name(path), named=bool(device), options=options,
+                path=path,
+                device=device or default_name(path),
+                named=bool(device),
+                options=options,
                 again=self._again,
-            )  # fmt: skip
+            )
             found = found_or_planned(self._importing.store, wanted)
             if not isinstance(found, Question):
                 break

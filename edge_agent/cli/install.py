@@ -18,12 +18,20 @@ def _where(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--root", type=Path, default=None, metavar="DIR", help="the system whose root folder is DIR")
 
 
-def _parser(subcommands: argparse._SubParsersAction[argparse.ArgumentParser], name: str, help: str, description: str,
-            examples: str) -> argparse.ArgumentParser:  # fmt: skip
+def _parser(
+    subcommands: argparse._SubParsersAction[argparse.ArgumentParser],
+    name: str,
+    help: str,
+    description: str,
+    examples: str,
+) -> argparse.ArgumentParser:
     return subcommands.add_parser(
-        name, help=help, description=description, epilog=f"examples:\n{examples}",
+        name,
+        help=help,
+        description=description,
+        epilog=f"examples:\n{examples}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-    )  # fmt: skip
+    )
 
 
 def add_install_commands(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -37,13 +45,15 @@ def add_install_commands(subcommands: argparse._SubParsersAction[argparse.Argume
 
 def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = _parser(
-        subcommands, "install", "have the agent run on this device from each boot on",
+        subcommands,
+        "install",
+        "have the agent run on this device from each boot on",
         "Install the agent as a service of systemd: a user of its own, settings, identity, spool.\n"
         "Done again it repairs, and takes other functions. `edgewater agent uninstall` takes all of it back.",
         "  sudo edgewater agent install boiler.py --join 192.168.1.5:8883#TOKEN\n"
         "  sudo edgewater agent install boiler.py --device pump-7 --mqtt mqtts://broker.example --token TOKEN\n"
         "  edgewater agent install --user --device laptop --mqtt mqtt://10.0.0.5\n",
-    )  # fmt: skip
+    )
     parser.add_argument(
         "files", nargs="*", type=Path, metavar="FILE.py", help="function files (none: measure this machine)"
     )
@@ -106,11 +116,16 @@ def _install(arguments: argparse.Namespace) -> int:
         raise SettingsError("--join has a token of its own; leave out --token")
     layout = user_layout(os.environ, os.getuid()) if arguments.user else system_layout(arguments.root)
     wanted = Wanted(
-        device=arguments.device or default_device(), mqtt=arguments.mqtt if joining is None else str(joining.broker),
-        joining=joining, spool=arguments.dir or arguments.spool or layout.spool,
-        token=arguments.token, identity=arguments.identity, functions=arguments.files, start=not arguments.no_start,
+        device=arguments.device or default_device(),
+        mqtt=arguments.mqtt if joining is None else str(joining.broker),
+        joining=joining,
+        spool=arguments.dir or arguments.spool or layout.spool,
+        token=arguments.token,
+        identity=arguments.identity,
+        functions=arguments.files,
+        start=not arguments.no_start,
         python=_python(arguments.python, layout.system),
-    )  # fmt: skip
+    )
     check(wanted, layout, dry_run=arguments.dry_run)
     # Others than root have to reach the program; what is secret gets its own rights.
     os.umask(0o022)
@@ -125,12 +140,14 @@ def _install(arguments: argparse.Namespace) -> int:
 
 def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = _parser(
-        subcommands, "upgrade", "another version, which has to show that it works",
+        subcommands,
+        "upgrade",
+        "another version, which has to show that it works",
         "Put another version beside the one in use and start it on trial. When no bridge answers it in time, or it\n"
         "ends three times before that, the version before runs again: by itself, also after a loss of power.",
         "  sudo edgewater agent upgrade --to edgewater-0.2.0-aarch64.pyz\n"
         "  sudo python3 edgewater-0.2.0-aarch64.pyz upgrade\n",
-    )  # fmt: skip
+    )
     parser.add_argument(
         "--to", default="", metavar="BUNDLE|WHEEL|VERSION", help="default: the program that runs this command"
     )
@@ -153,17 +170,22 @@ def _upgrade(arguments: argparse.Namespace) -> int:
     os.umask(0o022)
     with program_to(arguments.to, layout.at(layout.current)) as program:
         return upgrade(
-            layout, program, _python(arguments.python, layout.system), trial_s=arguments.trial_s,
+            layout,
+            program,
+            _python(arguments.python, layout.system),
+            trial_s=arguments.trial_s,
             way_back=not arguments.no_way_back,
-        )  # fmt: skip
+        )
 
 
 def _add_uninstall(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = _parser(
-        subcommands, "uninstall", "take everything of the agent away again",
+        subcommands,
+        "uninstall",
+        "take everything of the agent away again",
         "Stop the agent and remove what `install` made. Rows that were not sent are deleted only after a yes.",
         "  sudo edgewater agent uninstall\n  sudo edgewater agent uninstall --keep-data\n",
-    )  # fmt: skip
+    )
     parser.add_argument("--keep-data", action="store_true", help="leave settings, identity and spool")
     parser.add_argument("--discard", action="store_true", help="delete rows that were not sent, without asking")
     parser.add_argument("--dry-run", action="store_true", help="print each step, and do nothing")
@@ -199,11 +221,13 @@ def _uninstall(arguments: argparse.Namespace) -> int:
 
 def _add_doctor(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = _parser(
-        subcommands, "doctor", "find and fix problems on this device",
+        subcommands,
+        "doctor",
+        "find and fix problems on this device",
         "Look at clock, disk, rights, name resolution, network, TLS, broker, identity, agent, bridge and spool.\n"
         "The exit status is 1 when a line says fail. A running agent is not disturbed.",
         "  sudo edgewater agent doctor\n  edgewater agent doctor --user --json\n",
-    )  # fmt: skip
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     _where(parser)
     parser.set_defaults(run=_doctor)
@@ -228,11 +252,13 @@ def _doctor(arguments: argparse.Namespace) -> int:
 
 def _add_bundle(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = _parser(
-        subcommands, "bundle", "one file that installs the agent without a network",
+        subcommands,
+        "bundle",
+        "one file that installs the agent without a network",
         "Make one file with this version and its libraries for a kind of device. Python runs it there:\n"
         "python3 FILE install ..., python3 FILE upgrade.",
         "  edgewater agent bundle --platform aarch64\n  edgewater agent bundle --platform x86_64 --python 3.12\n",
-    )  # fmt: skip
+    )
     parser.add_argument(
         "--platform", required=True, choices=("aarch64", "armv7", "x86_64"), help="the device's processor"
     )

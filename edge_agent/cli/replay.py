@@ -69,8 +69,13 @@ def add_replay_command(subcommands: argparse._SubParsersAction[argparse.Argument
     add("--time-unit", default="auto", choices=_TIME_UNITS, help="of times that are numbers (default: by magnitude)")
     add("--format", default="", choices=_FORMATS, help="the file's format, when it has to be this one")
     add("--delimiter", default="", metavar="CHAR", help="between a CSV's cells (default: the one that fits)")
-    add("--dir", type=Path, default=None, metavar="DIR",
-        help="folder of positions and spools (default: edgewater/replay in the user's state folder)")  # fmt: skip
+    add(
+        "--dir",
+        type=Path,
+        default=None,
+        metavar="DIR",
+        help="folder of positions and spools (default: edgewater/replay in the user's state folder)",
+    )
     add("--timeout-s", default="30", metavar="S", help="give up after so long without progress (default: 30)")
     add("--mqtt-version", default=None, metavar="V", help="MQTT protocol version: 3.1.1 (default) or 5")
     add("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
@@ -118,13 +123,21 @@ def _run(arguments: argparse.Namespace) -> int:
 
     columns = tuple(name.strip() for name in arguments.columns.split(",") if name.strip())
     options = ReplayOptions(
-        file=arguments.file, device=_device(arguments, settings), time=arguments.time,
-        device_column=arguments.device_column, columns=columns, format=arguments.format,
-        delimiter=arguments.delimiter, time_unit=arguments.time_unit, timezone=arguments.timezone,
+        file=arguments.file,
+        device=_device(arguments, settings),
+        time=arguments.time,
+        device_column=arguments.device_column,
+        columns=columns,
+        format=arguments.format,
+        delimiter=arguments.delimiter,
+        time_unit=arguments.time_unit,
+        timezone=arguments.timezone,
         others=file_options(arguments, _FILE_OPTIONS),
-        speed=_speed(arguments.speed), again=arguments.again, directory=arguments.dir or state_directory(),
+        speed=_speed(arguments.speed),
+        again=arguments.again,
+        directory=arguments.dir or state_directory(),
         timeout_s=_timeout_s(arguments.timeout_s),
-    )  # fmt: skip
+    )
     if options.delimiter and options.format not in {"", "csv"}:
         raise StopError(f"--delimiter is for CSV files, not for {options.format}")
     if options.device_column == options.time:

@@ -32,9 +32,12 @@ def add_spool_command(subcommands: argparse._SubParsersAction[argparse.ArgumentP
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
-        "--dir", type=Path, default=None, metavar="DIR",
+        "--dir",
+        type=Path,
+        default=None,
+        metavar="DIR",
         help=f"folder of the spool, or one that has spools below it (default: the agent's; then {_UP_DIRECTORY})",
-    )  # fmt: skip
+    )
     parser.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     parser.set_defaults(run=_run)

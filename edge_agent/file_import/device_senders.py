@@ -127,25 +127,32 @@ class Lanes:
     def _spool(self, device: str) -> Spool:
         settings = self._settings
         return Spool(
-            self._directory / device, device,
+            self._directory / device,
+            device,
             # Nothing may be dropped: a replay can wait.
             SpoolSettings(settings.spool_bytes_max, "reject", settings.compress, settings.ledger),
-            self._clock, random_32=lambda: secrets.randbits(32),
-        )  # fmt: skip
+            self._clock,
+            random_32=lambda: secrets.randbits(32),
+        )
 
     def sender_of(self, spool: Spool) -> Sender:
         """The sender of a spool that was opened, not started."""
         settings, generator = self._settings, random.SystemRandom()
         uplink = Uplink(
-            UplinkSettings(settings.unacked_bytes_max, settings.stall_s), generator,
+            UplinkSettings(settings.unacked_bytes_max, settings.stall_s),
+            generator,
             acknowledgements.visiting_nonce,
-        )  # fmt: skip
+        )
         return Sender(
-            spool, uplink, Reconnect(self._endpoints, settings.balancing, generator, settings.broker_return_s),
-            connect=Connector(settings, spool.device), clock=self._clock, answer=self._answered,
+            spool,
+            uplink,
+            Reconnect(self._endpoints, settings.balancing, generator, settings.broker_return_s),
+            connect=Connector(settings, spool.device),
+            clock=self._clock,
+            answer=self._answered,
             # The device itself may be away for months with a full spool.
             closes=False,
-        )  # fmt: skip
+        )
 
     def close(self, lane: Lane) -> None:
         """Close one lane."""

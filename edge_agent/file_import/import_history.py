@@ -50,9 +50,13 @@ def _new(store: Store, wanted: Wanted, end: Mark, plan: Plan | Question | None) 
         return plan
     device = wanted.device if wanted.named else store.device_of(wanted.device)
     return store.new_file(), Imported(
-        path=str(wanted.path.absolute()), device=device, options=wanted.options, plan=plan, extent=end.extent,
+        path=str(wanted.path.absolute()),
+        device=device,
+        options=wanted.options,
+        plan=plan,
+        extent=end.extent,
         digest=end.digest,
-    )  # fmt: skip
+    )
 
 
 def _going_on(store: Store, number: int, known: Imported, mark: Mark, end: Mark, path: Path) -> tuple[int, Imported]:

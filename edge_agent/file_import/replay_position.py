@@ -131,9 +131,15 @@ class Position:
                 self.sent = min(match.remembered.sent, match.end[0])
         offset, digest = ends[-1] if ends else (0, "")
         self._remembered = Remembered(
-            offset=offset, digest=digest, earlier=tuple(ends[-EARLIER_MAX:]), sent=self.sent, round=round,
-            finished=0 if match is None else match.remembered.finished, columns=columns, used_us=0,
-        )  # fmt: skip
+            offset=offset,
+            digest=digest,
+            earlier=tuple(ends[-EARLIER_MAX:]),
+            sent=self.sent,
+            round=round,
+            finished=0 if match is None else match.remembered.finished,
+            columns=columns,
+            used_us=0,
+        )
 
     def properties(self, sent: int, digest: str, used_us: int) -> dict[str, str | None]:
         """What to write with the batches that hold the rows up to `sent`, where the file has this digest."""

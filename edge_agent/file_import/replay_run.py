@@ -69,18 +69,28 @@ class ReplayOptions:
     def prefix(self) -> str:
         """Of the names of positions: everything that changes which rows a file gives."""
         names = {
-            "time": self.time, "device_column": self.device_column, "columns": self.columns, "format": self.format,
-            "delimiter": self.delimiter, "time_unit": self.time_unit, "timezone": self.timezone or "UTC",
-        }  # fmt: skip
+            "time": self.time,
+            "device_column": self.device_column,
+            "columns": self.columns,
+            "format": self.format,
+            "delimiter": self.delimiter,
+            "time_unit": self.time_unit,
+            "timezone": self.timezone or "UTC",
+        }
         others = {name: value for name, value in msgspec.structs.asdict(self.others).items() if value}
         return options_prefix({**names, **others})
 
     def reading(self, columns: tuple[str, ...]) -> Options:
         """How to read the file, as far as it was said."""
         return msgspec.structs.replace(
-            self.others, time=(self.time,), device_column=self.device_column, columns=columns, delimiter=self.delimiter,
-            time_unit="" if self.time_unit == "auto" else self.time_unit, timezone=self.timezone,
-        )  # fmt: skip
+            self.others,
+            time=(self.time,),
+            device_column=self.device_column,
+            columns=columns,
+            delimiter=self.delimiter,
+            time_unit="" if self.time_unit == "auto" else self.time_unit,
+            timezone=self.timezone,
+        )
 
 
 @dataclass(slots=True)

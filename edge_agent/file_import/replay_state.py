@@ -63,6 +63,10 @@ class Memory:
     def position(self, device: str, columns: tuple[str, ...]) -> Position:
         """A device's position in the file."""
         return Position(
-            self._prefix, self._known.get(device, {}), self._match(device), columns=columns, round=self.round,
+            self._prefix,
+            self._known.get(device, {}),
+            self._match(device),
+            columns=columns,
+            round=self.round,
             new_id=lambda: secrets.token_hex(8),
-        )  # fmt: skip
+        )

@@ -256,10 +256,16 @@ class Runner:
         buffered = sum(batch.rows for batch in self._made) + work.rows
         self._channel.send(
             Report(
-                work.calls, self._failed, work.missed_by_now, self._failing, held=buffered if self._made else 0,
-                left_out=work.notes.left_out, trouble=self._trouble, buffered=buffered,
+                work.calls,
+                self._failed,
+                work.missed_by_now,
+                self._failing,
+                held=buffered if self._made else 0,
+                left_out=work.notes.left_out,
+                trouble=self._trouble,
+                buffered=buffered,
             )
-        )  # fmt: skip
+        )
 
 
 class _Runs(Protocol):

@@ -47,9 +47,12 @@ class _Parent:
             descriptor = theirs.fileno()
             self.process = subprocess.Popen(
                 [sys.executable, "-I", "-u", "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
-                pass_fds=(descriptor,), stdin=subprocess.DEVNULL, stdout=2, start_new_session=True,
+                pass_fds=(descriptor,),
+                stdin=subprocess.DEVNULL,
+                stdout=2,
+                start_new_session=True,
                 env=functions_environment(),
-            )  # fmt: skip
+            )
 
     def ask(self, request: bytes, descriptors: tuple[int, ...] = ()) -> int:
         """Its answer; OSError when there is none, and then it has ended."""

@@ -48,9 +48,21 @@ def _environ(call: Call) -> dict[str, Any]:
         if "_" not in name
     }
     return {
-        **headers, "HTTP_TRACEPARENT": f"00-{call.id[:32]}-{call.id[32:]}-01", "CONTENT_LENGTH": str(len(call.body)),
-        "REQUEST_METHOD": call.method, "SCRIPT_NAME": call.prefix, "PATH_INFO": call.path, "QUERY_STRING": call.query,
-        "SERVER_NAME": "gateway", "SERVER_PORT": "80", "SERVER_PROTOCOL": "HTTP/1.1", "wsgi.version": (1, 0),
-        "wsgi.url_scheme": call.scheme, "wsgi.input": io.BytesIO(call.body), "wsgi.errors": sys.stderr,
-        "wsgi.multithread": True, "wsgi.multiprocess": False, "wsgi.run_once": False,
-    }  # fmt: skip
+        **headers,
+        "HTTP_TRACEPARENT": f"00-{call.id[:32]}-{call.id[32:]}-01",
+        "CONTENT_LENGTH": str(len(call.body)),
+        "REQUEST_METHOD": call.method,
+        "SCRIPT_NAME": call.prefix,
+        "PATH_INFO": call.path,
+        "QUERY_STRING": call.query,
+        "SERVER_NAME": "gateway",
+        "SERVER_PORT": "80",
+        "SERVER_PROTOCOL": "HTTP/1.1",
+        "wsgi.version": (1, 0),
+        "wsgi.url_scheme": call.scheme,
+        "wsgi.input": io.BytesIO(call.body),
+        "wsgi.errors": sys.stderr,
+        "wsgi.multithread": True,
+        "wsgi.multiprocess": False,
+        "wsgi.run_once": False,
+    }

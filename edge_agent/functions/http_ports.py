@@ -96,8 +96,10 @@ class HttpPorts:
             if not self.settings.host.startswith(LOOPBACK):
                 log.warning(
                     "%s can be reached from other machines (http_host %s), and asks nobody who they are: put a proxy "
-                    "that does in front, or set http_host to 127.0.0.1", url_of(found), self.settings.host,
-                )  # fmt: skip
+                    "that does in front, or set http_host to 127.0.0.1",
+                    url_of(found),
+                    self.settings.host,
+                )
         return found
 
     def _port(self, path: str) -> int:

@@ -239,13 +239,23 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
     # One line for each request that waits for a thread would fill a device's log.
     logging.getLogger("waitress.queue").setLevel(logging.ERROR)
     adjustments = Adjustments(
-        sockets=[listening], threads=THREADS, ident="edgewater", backlog=BACKLOG_MAX, connection_limit=connections_max,
-        cleanup_interval=_UPKEEP_S, channel_timeout=int(IDLE_S), max_request_header_size=HEAD_BYTES_MAX,
+        sockets=[listening],
+        threads=THREADS,
+        ident="edgewater",
+        backlog=BACKLOG_MAX,
+        connection_limit=connections_max,
+        cleanup_interval=_UPKEEP_S,
+        channel_timeout=int(IDLE_S),
+        max_request_header_size=HEAD_BYTES_MAX,
         # Waitress refuses what is as large as its limit. Nothing is written to files: flash wears out.
-        max_request_body_size=body_bytes_max + 1, inbuf_overflow=body_bytes_max + 1,
-        outbuf_overflow=2 * _OUTPUT_BYTES_MAX, outbuf_high_watermark=_OUTPUT_BYTES_MAX, log_socket_errors=False,
-        asyncore_use_poll=True, server_name=listening.getsockname()[0],
-    )  # fmt: skip
+        max_request_body_size=body_bytes_max + 1,
+        inbuf_overflow=body_bytes_max + 1,
+        outbuf_overflow=2 * _OUTPUT_BYTES_MAX,
+        outbuf_high_watermark=_OUTPUT_BYTES_MAX,
+        log_socket_errors=False,
+        asyncore_use_poll=True,
+        server_name=listening.getsockname()[0],
+    )
     dispatcher = ThreadedTaskDispatcher()
     dispatcher.set_thread_count(THREADS)
     place = (listening.family, listening.type, listening.proto, listening.getsockname())

@@ -172,9 +172,11 @@ class TableCollector:
             size += _VALUE_BYTES + (text_bytes(typed) if isinstance(typed, str) else 0)
         if len(values) >= _COLUMNS_MAX:
             over = LimitError(
-                f"columns of a row of function {self._function}", len(values), _COLUMNS_MAX - 1,
+                f"columns of a row of function {self._function}",
+                len(values),
+                _COLUMNS_MAX - 1,
                 "split them over several streams, or send name and value as rows",
-            )  # fmt: skip
+            )
         elif size > ROW_BYTES_MAX:
             over = LimitError(
                 f"bytes of a row of function {self._function}", size, ROW_BYTES_MAX, "shorten its texts, or split it"
@@ -218,9 +220,11 @@ class TableCollector:
             raise RejectError(f"{whose} differs from {other or 'ts'} only in case, which tables do not tell apart")
         if len(self._spellings) >= COLUMNS_KNOWN_MAX:
             raise LimitError(
-                f"columns of function {self._function}", len(self._spellings) + 1, COLUMNS_KNOWN_MAX,
+                f"columns of function {self._function}",
+                len(self._spellings) + 1,
+                COLUMNS_KNOWN_MAX,
                 "send what varies as a value, in rows of name and value",
-            )  # fmt: skip
+            )
         self._spellings.add(name)
 
     def _typed(self, name: str, value: object) -> Any:

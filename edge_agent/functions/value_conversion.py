@@ -81,9 +81,11 @@ def _text(value: str, column: str, function: str) -> Cell:
         raise RejectError(f"{_whose(value, column, function)} {error}") from None
     if size > limits.STRING_BYTES_MAX:
         raise LimitError(
-            f"bytes of the text in column {quoted(column)} of function {function}", size, limits.STRING_BYTES_MAX,
+            f"bytes of the text in column {quoted(column)} of function {function}",
+            size,
+            limits.STRING_BYTES_MAX,
             "shorten it, or send it in parts",
-        )  # fmt: skip
+        )
     return "string", value if type(value) is str else str.__str__(value)
 
 

@@ -38,9 +38,21 @@ _PIP_TIMEOUT_S = 600.0
 
 def _download(wheel: Path, tags: tuple[str, ...], python: str, folder: Path, platform: str) -> None:
     command = [
-        sys.executable, "-m", "pip", "download", "--quiet", "--only-binary=:all:", "--python-version", python,
-        "--implementation", "cp", *(f"--platform={tag}" for tag in tags), "--dest", str(folder), str(wheel),
-    ]  # fmt: skip
+        sys.executable,
+        "-m",
+        "pip",
+        "download",
+        "--quiet",
+        "--only-binary=:all:",
+        "--python-version",
+        python,
+        "--implementation",
+        "cp",
+        *(f"--platform={tag}" for tag in tags),
+        "--dest",
+        str(folder),
+        str(wheel),
+    ]
     done = subprocess.run(command, capture_output=True, text=True, timeout=_PIP_TIMEOUT_S, check=False)
     if done.returncode != 0:
         said = done.stderr.strip()[-600:]

@@ -119,8 +119,12 @@ def _disk(found: Evidence) -> Finding:
         return Finding("disk", "fail", free, "sudo journalctl --vacuum-size=50M; sudo apt-get clean")
     if found.disk_free_bytes < max(DISK_LOW_BYTES, found.spool_bytes_max - found.spool_bytes):
         room = f"{(found.spool_bytes_max - found.spool_bytes) / 1e6:,.0f} MB"
-        return Finding("disk", "warn", f"{free}; the spool may grow by {room}", f"sudoedit {found.settings}"
-                       "   # a lower spool_bytes_max")  # fmt: skip
+        return Finding(
+            "disk",
+            "warn",
+            f"{free}; the spool may grow by {room}",
+            f"sudoedit {found.settings}   # a lower spool_bytes_max",
+        )
     return Finding("disk", "ok", free)
 
 
@@ -196,8 +200,14 @@ def _bridge(found: Evidence) -> Finding:
     if any(answers):
         return Finding("bridge", "ok", "it answers with acknowledgements")
     if answers or found.running:
-        return Finding("bridge", "fail", "the broker is there, but no bridge answers" if answers else
-                       "the running agent has no answer of a bridge yet", fix)  # fmt: skip
+        return Finding(
+            "bridge",
+            "fail",
+            "the broker is there, but no bridge answers"
+            if answers
+            else "the running agent has no answer of a bridge yet",
+            fix,
+        )
     return Finding("bridge", "warn", "not asked: no broker was reached", "fix the lines above first")
 
 
@@ -213,6 +223,10 @@ def _spool(found: Evidence) -> Finding:
     if found.skipped:
         return Finding("spool", "warn", f"{waits}; lost: {'; '.join(found.skipped)}", show)
     if share >= SPOOL_FULL:
-        return Finding("spool", "fail" if share >= 1 else "warn", waits, f"sudoedit {found.settings}"
-                       "   # a higher spool_bytes_max, once the lines above are ok")  # fmt: skip
+        return Finding(
+            "spool",
+            "fail" if share >= 1 else "warn",
+            waits,
+            f"sudoedit {found.settings}   # a higher spool_bytes_max, once the lines above are ok",
+        )
     return Finding("spool", "ok", waits)

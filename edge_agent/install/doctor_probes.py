@@ -62,16 +62,31 @@ def examine(layout: Layout) -> Evidence:
     problem, view = _spool(spool)
     state, restarts = _service(layout)
     return Evidence(
-        device=device, systemctl=layout.systemctl, unit=layout.unit.name, settings=str(layout.at(layout.settings)),
-        spool=str(spool), time_s=time.time(), program_time_s=layout.at(layout.launcher).stat().st_mtime,
-        bridge_time_s=bridge_time_s, synchronized=_synchronized(), identity="" if folder is None else str(folder),
-        **_identity(folder), **_disk(spool), rights=tuple(_rights(layout, spool, folder)),
-        owner=USER if layout.system else pwd.getpwuid(os.getuid()).pw_name, brokers=tuple(brokers), running=running,
+        device=device,
+        systemctl=layout.systemctl,
+        unit=layout.unit.name,
+        settings=str(layout.at(layout.settings)),
+        spool=str(spool),
+        time_s=time.time(),
+        program_time_s=layout.at(layout.launcher).stat().st_mtime,
+        bridge_time_s=bridge_time_s,
+        synchronized=_synchronized(),
+        identity="" if folder is None else str(folder),
+        **_identity(folder),
+        **_disk(spool),
+        rights=tuple(_rights(layout, spool, folder)),
+        owner=USER if layout.system else pwd.getpwuid(os.getuid()).pw_name,
+        brokers=tuple(brokers),
+        running=running,
         running_answered=running and status.get("bridge_answered") is True,
-        running_problem=str(status.get("last_error", "")) if running else "", service_state=state, restarts=restarts,
+        running_problem=str(status.get("last_error", "")) if running else "",
+        service_state=state,
+        restarts=restarts,
         trial=f"version {trial['new']} {trial['state']}" if trial and trial["state"] != "passed" else "",
-        spool_problem=problem, spool_bytes_max=settings.spool_bytes_max, **_waiting(view),
-    )  # fmt: skip
+        spool_problem=problem,
+        spool_bytes_max=settings.spool_bytes_max,
+        **_waiting(view),
+    )
 
 
 def _disk(spool: Path) -> dict[str, Any]:
@@ -229,9 +244,14 @@ def _session(
     """(why the broker refuses this device, whether a bridge answered, the bridge's time)."""
     events: queue.Queue[Event] = queue.Queue()
     connection = Connection(
-        url, client_id=f"edgewater-doctor-{secrets.token_hex(4)}", topic=topics.ack_topic(device), deliver=events.put,
-        queued_bytes_max=1 << 16, version=settings.mqtt_version, tls=context,
-    )  # fmt: skip
+        url,
+        client_id=f"edgewater-doctor-{secrets.token_hex(4)}",
+        topic=topics.ack_topic(device),
+        deliver=events.put,
+        queued_bytes_max=1 << 16,
+        version=settings.mqtt_version,
+        tls=context,
+    )
     connection.start()
     try:
         event = _next(events, lambda event: isinstance(event, (Connected, Disconnected)))

@@ -99,9 +99,14 @@ def settings_text(wanted: Wanted, layout: Layout) -> str:
     identity = _identity(layout)
     line = f"identity = {_toml(identity)}\n" if identity else ""
     return _SETTINGS.format(
-        systemctl=layout.systemctl, unit=layout.unit.name, device=_toml(wanted.device),
-        mqtt=_toml(wanted.mqtt), identity=line, spool=_toml(wanted.spool), run=_toml(layout.run),
-    )  # fmt: skip
+        systemctl=layout.systemctl,
+        unit=layout.unit.name,
+        device=_toml(wanted.device),
+        mqtt=_toml(wanted.mqtt),
+        identity=line,
+        spool=_toml(wanted.spool),
+        run=_toml(layout.run),
+    )
 
 
 def install_steps(wanted: Wanted, layout: Layout, program: Program) -> Iterator[Step]:
@@ -118,14 +123,19 @@ def install_steps(wanted: Wanted, layout: Layout, program: Program) -> Iterator[
         lambda: place(program, at(layout.program), wanted.python),
     )
     yield Step(f"use it: {at(layout.current)}, {at(layout.command)}", lambda: _use(layout, program.version))
-    yield Step(f"make {at(layout.state)}, for {USER if layout.system else 'you'} alone", lambda: _folders(
-        layout, wanted.spool, owner()))  # fmt: skip
+    yield Step(
+        f"make {at(layout.state)}, for {USER if layout.system else 'you'} alone",
+        lambda: _folders(layout, wanted.spool, owner()),
+    )
     if wanted.identity is not None:
-        yield Step(f"copy the identity in {wanted.identity} to {at(layout.identity)}", lambda: _copy_identity(
-            wanted.identity, at(layout.identity), owner()))  # fmt: skip
+        yield Step(
+            f"copy the identity in {wanted.identity} to {at(layout.identity)}",
+            lambda: _copy_identity(wanted.identity, at(layout.identity), owner()),
+        )
     if wanted.token or wanted.joining:
-        yield Step(f"get an identity for the token, into {at(layout.identity)}", lambda: _enroll(
-            wanted, at(layout.identity)))  # fmt: skip
+        yield Step(
+            f"get an identity for the token, into {at(layout.identity)}", lambda: _enroll(wanted, at(layout.identity))
+        )
     yield Step(f"write the settings, {at(layout.settings)}", lambda: _write_settings(wanted, layout, owner()))
     if wanted.functions:
         names = ", ".join(str(path) for path in wanted.functions)
@@ -159,9 +169,19 @@ def _make_user(layout: Layout) -> None:
             (layout.root / "etc").mkdir(parents=True, exist_ok=True)
             (layout.root / "etc" / name).touch()
     call(
-        "useradd", *prefix, "--system", "--user-group", "--home-dir", layout.state, "--no-create-home",
-        "--shell", "/usr/sbin/nologin", "--comment", "Edgewater agent", USER,
-    )  # fmt: skip
+        "useradd",
+        *prefix,
+        "--system",
+        "--user-group",
+        "--home-dir",
+        layout.state,
+        "--no-create-home",
+        "--shell",
+        "/usr/sbin/nologin",
+        "--comment",
+        "Edgewater agent",
+        USER,
+    )
 
 
 def _use(layout: Layout, version: str) -> None:

@@ -83,11 +83,16 @@ def system_layout(root: Path | None = None) -> Layout:
     """For the whole system."""
     units = Path("/etc/systemd/system")
     return Layout(
-        program=Path("/opt/edgewater"), command=Path("/usr/local/bin/edgewater"),
-        settings=Path("/etc/edgewater/agent.toml"), functions=Path("/etc/edgewater/functions"),
-        state=Path("/var/lib/edgewater"), run=Path("/run/edgewater"), unit=units / UNIT,
-        wanted_by=units / "multi-user.target.wants", root=None if root is None else Path(os.path.abspath(root)),
-    )  # fmt: skip
+        program=Path("/opt/edgewater"),
+        command=Path("/usr/local/bin/edgewater"),
+        settings=Path("/etc/edgewater/agent.toml"),
+        functions=Path("/etc/edgewater/functions"),
+        state=Path("/var/lib/edgewater"),
+        run=Path("/run/edgewater"),
+        unit=units / UNIT,
+        wanted_by=units / "multi-user.target.wants",
+        root=None if root is None else Path(os.path.abspath(root)),
+    )
 
 
 def user_layout(environment: Mapping[str, str], user_id: int) -> Layout:
@@ -106,11 +111,14 @@ def user_layout(environment: Mapping[str, str], user_id: int) -> Layout:
     return Layout(
         program=folder("XDG_DATA_HOME", home / ".local" / "share") / "edgewater",
         command=home / ".local" / "bin" / "edgewater",
-        settings=settings / "edgewater" / "agent.toml", functions=settings / "edgewater" / "functions",
+        settings=settings / "edgewater" / "agent.toml",
+        functions=settings / "edgewater" / "functions",
         state=folder("XDG_STATE_HOME", home / ".local" / "state") / "edgewater",
-        run=folder("XDG_RUNTIME_DIR", Path(f"/run/user/{user_id}")) / "edgewater", unit=units / UNIT,
-        wanted_by=units / "default.target.wants", system=False,
-    )  # fmt: skip
+        run=folder("XDG_RUNTIME_DIR", Path(f"/run/user/{user_id}")) / "edgewater",
+        unit=units / UNIT,
+        wanted_by=units / "default.target.wants",
+        system=False,
+    )
 
 
 def found_layout(user: bool, root: Path | None) -> Layout:

@@ -101,8 +101,11 @@ def python_version(python: Path) -> str:
     try:
         done = subprocess.run(
             [python, "-I", "-c", "import sys; print('%d.%d' % sys.version_info[:2])"],
-            capture_output=True, text=True, timeout=60, check=True,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=True,
+        )
     except (OSError, subprocess.SubprocessError) as error:
         raise StopError(f"{python} cannot be run ({error}); install python3, or name one with --python") from None
     return done.stdout.strip()
@@ -156,8 +159,10 @@ def _compile(python: Path, packages: Path) -> None:
     folders = [str(packages / name) for name in _COMPILED]
     done = subprocess.run(
         [python, "-I", "-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash", *folders],
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     if done.returncode != 0:
         raise StopError(f"the program cannot be compiled: {(done.stdout + done.stderr).strip()[-1000:]}; get it anew")
 

@@ -58,9 +58,13 @@ def call(*command: str | Path) -> str:
     line = " ".join(map(str, command))
     try:
         done = subprocess.run(
-            list(map(str, command)), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TOOL_TIMEOUT_S,
+            list(map(str, command)),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=TOOL_TIMEOUT_S,
             check=False,
-        )  # fmt: skip
+        )
     except FileNotFoundError:
         raise StopError(f"{command[0]} is missing on this system; install it, and run this command again") from None
     except subprocess.TimeoutExpired:

@@ -106,12 +106,20 @@ def unit_text(layout: Layout, python: Path, spool: Path, systemd_version: int) -
     """The unit for a layout; `spool` may lie outside of it."""
     elsewhere = not spool.is_relative_to(layout.state)
     text = _HEAD.format(
-        systemctl=layout.systemctl, unit=layout.unit.name, python=_word(python), launcher=_word(layout.launcher),
-        program=_word(layout.program), state=_word(layout.state), run=_word(layout.run),
-        settings=_word(layout.settings), functions=_word(layout.functions), memory=MEMORY_MAX,
-        back_off=_back_off(systemd_version), privileged="+" if layout.system else "",
+        systemctl=layout.systemctl,
+        unit=layout.unit.name,
+        python=_word(python),
+        launcher=_word(layout.launcher),
+        program=_word(layout.program),
+        state=_word(layout.state),
+        run=_word(layout.run),
+        settings=_word(layout.settings),
+        functions=_word(layout.functions),
+        memory=MEMORY_MAX,
+        back_off=_back_off(systemd_version),
+        privileged="+" if layout.system else "",
         mounts=f"RequiresMountsFor={_word(spool)}\n" if elsewhere else "",
-    )  # fmt: skip
+    )
     if layout.system:
         text += _SYSTEM
         if elsewhere:

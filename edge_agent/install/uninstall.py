@@ -80,8 +80,10 @@ def removal_steps(layout: Layout, spool: Path, *, keep_data: bool) -> Iterator[S
     """In order; the agent does not run any more."""
     at = layout.at
     yield Step(f"remove the unit, {at(layout.unit)}", lambda: _remove_unit(layout))
-    yield Step(f"remove the program, {at(layout.program)}, {at(layout.command)}", lambda: _remove(
-        at(layout.program), at(layout.command), at(layout.run)))  # fmt: skip
+    yield Step(
+        f"remove the program, {at(layout.program)}, {at(layout.command)}",
+        lambda: _remove(at(layout.program), at(layout.command), at(layout.run)),
+    )
     if keep_data:
         return
     yield Step(

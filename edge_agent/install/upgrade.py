@@ -84,9 +84,13 @@ def _fetch(version: str, folder: Path) -> None:
 def spool_format(version: Path) -> int:
     """The newest format of spools that an installed version opens. StopError: it does not even load."""
     done = subprocess.run(
-        [version / "bin" / "python3", "-c", _SPOOL_FORMAT], cwd="/", capture_output=True, text=True, check=False,
+        [version / "bin" / "python3", "-c", _SPOOL_FORMAT],
+        cwd="/",
+        capture_output=True,
+        text=True,
+        check=False,
         env={name: value for name, value in os.environ.items() if not name.startswith("PYTHON")},
-    )  # fmt: skip
+    )
     if done.returncode != 0 or not done.stdout.strip().isdecimal():
         said = done.stderr.strip().rpartition("\n")[2]
         raise StopError(f"version {version.name} does not load here: {said}; nothing was changed")
@@ -115,9 +119,14 @@ def upgrade(layout: Layout, program: Program, python: Path, *, trial_s: float, w
         launch.switch(folder, program.version)
         return _restart(layout, "it is used from the next start on")
     trial = {
-        "id": secrets.token_hex(8), "old": present, "new": program.version, "tries": 0, "state": "trial",
-        "trial_s": trial_s, "reason": "",
-    }  # fmt: skip
+        "id": secrets.token_hex(8),
+        "old": present,
+        "new": program.version,
+        "tries": 0,
+        "state": "trial",
+        "trial_s": trial_s,
+        "reason": "",
+    }
     launch.write_json(folder / launch.TRIAL, trial)
     _clean(folder, {present, program.version})
     status = _restart(layout, "it is tried at the next start")

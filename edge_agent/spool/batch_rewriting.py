@@ -68,10 +68,17 @@ class Unsent:
 
     def _message(self, header: wire.Header, body: bytes, rows: int, seq: int) -> bytes:
         return wire.encode_batch(
-            body, device=header.device, epoch=header.epoch, seq=seq, rows=rows, stream=header.stream,
-            function=header.function, function_version=header.function_version, trace=header.trace,
+            body,
+            device=header.device,
+            epoch=header.epoch,
+            seq=seq,
+            rows=rows,
+            stream=header.stream,
+            function=header.function,
+            function_version=header.function_version,
+            trace=header.trace,
             compress=self._compress,
-        )  # fmt: skip
+        )
 
     def cut(self, state: Epoch, seq: int, bytes_max: int) -> bool:
         """Cut the batch at `seq` into messages of at most `bytes_max` bytes: its first rows stay there, the others go

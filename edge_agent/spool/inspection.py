@@ -151,10 +151,18 @@ def _epoch_view(database: sqlite3.Connection, epoch: int, priority: int, acknowl
     )
     oldest = database.execute(_OLDEST, (epoch, acknowledged)).fetchone()
     return EpochView(
-        epoch, epoch_created_s(epoch), priority, acknowledged, max(acknowledged, last_seq or 0),
-        sum(stream.batches for stream in streams), sum(stream.rows for stream in streams),
-        sum(stream.bytes for stream in streams), None if oldest is None else _first_time(oldest[0]), streams, skips,
-    )  # fmt: skip
+        epoch,
+        epoch_created_s(epoch),
+        priority,
+        acknowledged,
+        max(acknowledged, last_seq or 0),
+        sum(stream.batches for stream in streams),
+        sum(stream.rows for stream in streams),
+        sum(stream.bytes for stream in streams),
+        None if oldest is None else _first_time(oldest[0]),
+        streams,
+        skips,
+    )
 
 
 def _reason(message: bytes) -> str:

@@ -212,9 +212,15 @@ class Messages:
     def insert(self, stored: Stored, change: Change) -> None:
         """Add a message."""
         values = (
-            stored.epoch, stored.seq_first, stored.seq_last, stored.kind, stored.stream, stored.rows, stored.crc32,
+            stored.epoch,
+            stored.seq_first,
+            stored.seq_last,
+            stored.kind,
+            stored.stream,
+            stored.rows,
+            stored.crc32,
             stored.message,
-        )  # fmt: skip
+        )
         self._run(_INSERT, values)
         size = len(stored.message) + OVERHEAD_BYTES
         is_batch = stored.kind == Kind.BATCH.value

@@ -237,10 +237,17 @@ class Spool:
 
     def _message(self, batch: NewBatch, epoch: int, seq: int) -> _Message:
         return wire.encode_batch(
-            batch.body, device=self.device, epoch=epoch, seq=seq, rows=batch.rows, stream=batch.stream,
-            function=batch.function, function_version=batch.function_version, trace=batch.trace,
+            batch.body,
+            device=self.device,
+            epoch=epoch,
+            seq=seq,
+            rows=batch.rows,
+            stream=batch.stream,
+            function=batch.function,
+            function_version=batch.function_version,
+            trace=batch.trace,
             compress=self._settings.compress,
-        )  # fmt: skip
+        )
 
     def _insert_batch(self, batch: NewBatch, epoch: int, seq: int, message: _Message, change: _Appending) -> None:
         stored = Stored(epoch, seq, seq, Kind.BATCH.value, batch.stream, batch.rows, zlib.crc32(message), message)

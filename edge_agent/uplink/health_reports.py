@@ -46,7 +46,11 @@ class Reporting:
             return
         self._reported, self.at_s = problem, now_s + REPORT_INTERVAL_S
         report = health_reports.make_report(
-            time_us=self._clock.time_us(), backlog_batches=self._spool.batches, backlog_bytes=self._spool.bytes,
-            rows_dropped=self._spool.counts.dropped_rows, problem=problem, ended=ended,
-        )  # fmt: skip
+            time_us=self._clock.time_us(),
+            backlog_batches=self._spool.batches,
+            backlog_bytes=self._spool.bytes,
+            rows_dropped=self._spool.counts.dropped_rows,
+            problem=problem,
+            ended=ended,
+        )
         line.publish(self._topic, health_reports.encode_report(report))

@@ -123,10 +123,8 @@ class Uplink:
     def hold(self, epoch: int, priority: int, acknowledged: int, last_seq: int) -> None:
         """An epoch of an earlier opening, at start."""
         self._add(
-            _Epoch(
-                epoch, priority, acknowledged, last_seq, own=False, position=acknowledged + 1, sent_last=last_seq
-            )
-        )  # fmt: skip
+            _Epoch(epoch, priority, acknowledged, last_seq, own=False, position=acknowledged + 1, sent_last=last_seq)
+        )
 
     def appended(self, epoch: int, priority: int, seq: int) -> None:
         """The spool accepted `seq`, the next one of an epoch of this opening."""

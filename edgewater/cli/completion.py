@@ -56,10 +56,10 @@ def add_completion_command(parser: argparse.ArgumentParser) -> None:
     parser.description = "Print a script that completes the commands of edgewater in your shell."
     parser.epilog = (
         "examples:\n"
-        "  eval \"$(edgewater completion bash)\"                  in ~/.bashrc\n"
-        "  eval \"$(edgewater completion zsh)\"                   in ~/.zshrc, after compinit\n"
+        '  eval "$(edgewater completion bash)"                  in ~/.bashrc\n'
+        '  eval "$(edgewater completion zsh)"                   in ~/.zshrc, after compinit\n'
         "  edgewater completion fish > ~/.config/fish/completions/edgewater.fish\n"
-    )  # fmt: skip
+    )
     parser.add_argument("shell", choices=list(SHELLS), metavar="SHELL", help=", ".join(SHELLS))
     parser.set_defaults(run=_run)
 

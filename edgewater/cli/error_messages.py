@@ -24,12 +24,20 @@ _LINE_CHARACTERS_MAX = 2000
 
 _OURS = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _EXTRAS = {
-    "amqtt": "embedded", "transitions": "embedded", "passlib": "embedded",
-    "pyarrow": "lake", "deltalake": "lake", "duckdb": "lake",
-    "kafka": "stream", "aiokafka": "stream", "faust": "stream", "mode": "stream", "crc32c": "stream",
+    "amqtt": "embedded",
+    "transitions": "embedded",
+    "passlib": "embedded",
+    "pyarrow": "lake",
+    "deltalake": "lake",
+    "duckdb": "lake",
+    "kafka": "stream",
+    "aiokafka": "stream",
+    "faust": "stream",
+    "mode": "stream",
+    "crc32c": "stream",
     "waitress": "http",
     "cryptography": "ca",
-}  # fmt: skip
+}
 """Top-level module -> the extra that installs it."""
 
 _STEPS = {
@@ -89,8 +97,11 @@ def _of_the_system(error: OSError) -> str | None:
         with suppress(OSError, KeyError):
             user = getpass.getuser()
         step = f"user {user} may not do that; check its owner and rights"
-    names = [os.fsdecode(name) if isinstance(name, (str, bytes, os.PathLike)) else str(name)
-             for name in (error.filename, error.filename2) if name is not None]  # fmt: skip
+    names = [
+        os.fsdecode(name) if isinstance(name, (str, bytes, os.PathLike)) else str(name)
+        for name in (error.filename, error.filename2)
+        if name is not None
+    ]
     reason = error.strerror or str(error)
     if step is None and not names:
         return None

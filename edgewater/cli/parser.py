@@ -60,9 +60,11 @@ class Parser(argparse.ArgumentParser):
         keywords["allow_abbrev"] = False
         super().__init__(*arguments, **keywords)
         self.add_argument(
-            "--debug", action="store_true", default=argparse.SUPPRESS,
+            "--debug",
+            action="store_true",
+            default=argparse.SUPPRESS,
             help="show where an error came from, and more of the log",
-        )  # fmt: skip
+        )
 
     def add_subparsers(self, **keywords: Any) -> argparse._SubParsersAction[Any]:
         """As argparse; the subcommands stand first, under a title of their own."""

@@ -18,13 +18,31 @@ BY_CHARACTER = frozenset({"ja", "ko", "zh", "zh-tw"})
 _WEST = "ca da de es fi fo fr is it nb nl pt sv"
 _CENTRAL = "cs hu pl ro sh sk sl"
 _PAGES = {
-    "cp1252": (0, _WEST), "cp1250": (5, _CENTRAL), "cp1251": (4, "bg mk ru uk"), "cp1253": (5, "el"),
-    "cp1254": (4, "tr"), "cp1255": (5, "he"), "cp1256": (5, "ar fa"), "cp1257": (8, "et lt lv"), "cp874": (5, "th"),
-    "gb18030": (4, "zh"), "big5": (5, "zh-tw"), "shift_jis": (5, "ja"), "euc_kr": (5, "ko"), "euc_jp": (9, "ja"),
+    "cp1252": (0, _WEST),
+    "cp1250": (5, _CENTRAL),
+    "cp1251": (4, "bg mk ru uk"),
+    "cp1253": (5, "el"),
+    "cp1254": (4, "tr"),
+    "cp1255": (5, "he"),
+    "cp1256": (5, "ar fa"),
+    "cp1257": (8, "et lt lv"),
+    "cp874": (5, "th"),
+    "gb18030": (4, "zh"),
+    "big5": (5, "zh-tw"),
+    "shift_jis": (5, "ja"),
+    "euc_kr": (5, "ko"),
+    "euc_jp": (9, "ja"),
     "latin-1": (9, "sq"),
-    "iso8859_15": (8, _WEST), "iso8859_2": (8, _CENTRAL), "iso8859_7": (8, "el"), "koi8-r": (8, "ru uk"),
-    "cp850": (8, _WEST), "cp437": (8, _WEST), "cp852": (9, _CENTRAL), "cp866": (8, "bg ru uk"), "mac_roman": (8, _WEST),
-}  # fmt: skip
+    "iso8859_15": (8, _WEST),
+    "iso8859_2": (8, _CENTRAL),
+    "iso8859_7": (8, "el"),
+    "koi8-r": (8, "ru uk"),
+    "cp850": (8, _WEST),
+    "cp437": (8, _WEST),
+    "cp852": (9, _CENTRAL),
+    "cp866": (8, "bg ru uk"),
+    "mac_roman": (8, _WEST),
+}
 """How rare files in the code pages of Windows, DOS, old Macs and Unix are, and the languages written in them."""
 _MISSING = 16
 UNSEEN = 2

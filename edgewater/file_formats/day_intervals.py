@@ -114,10 +114,12 @@ def _doubt(columns: Columns, day: Column, found: Interval, *, is_hour: bool) -> 
     if is_hour:
         answers.append(
             Answer(
-                option=f"{one} --time {shlex.quote(name)}", field="time", value=f"{day.name}\n{name}",
+                option=f"{one} --time {shlex.quote(name)}",
+                field="time",
+                value=f"{day.name}\n{name}",
                 meaning=f"{name} 1 is 01:00, and 24 the midnight behind it",
             )
-        )  # fmt: skip
+        )
     else:
         answers.append(Answer(option=one, field="time", value=day.name, meaning=f"{name} says nothing about the time"))
     return Doubt(f"column {quoted(name)} numbers the rows of a day: what does it say?", answers, columns.survey)

@@ -28,8 +28,11 @@ __all__ = [
 
 _DIGITS = str.maketrans("012345678\u2212", "999999999-") | {
     # Digits as wide as letters, which East Asian keyboards type.
-    **dict.fromkeys(range(0xFF10, 0xFF1A), "9"), 0xFF0E: ".", 0xFF0C: ",", 0xFF0D: "-",
-}  # fmt: skip
+    **dict.fromkeys(range(0xFF10, 0xFF1A), "9"),
+    0xFF0E: ".",
+    0xFF0C: ",",
+    0xFF0D: "-",
+}
 MISSING = frozenset(
     [
         "-",

@@ -39,15 +39,19 @@ class NumberTimes:
         if not column.is_numeric or (named and not is_time_name(column.name)):
             return False
         cells = column.number_examples
-        return _unit_by_size(cells) != "" or _is_compact(cells, (10, 12, 14)) or (
-            named and _is_spreadsheet_days(self._columns.numbers(column))
-        )  # fmt: skip
+        return (
+            _unit_by_size(cells) != ""
+            or _is_compact(cells, (10, 12, 14))
+            or (named and _is_spreadsheet_days(self._columns.numbers(column)))
+        )
 
     def is_compact_day(self, column: Column) -> bool:
         """Whether it has dates as 20240313."""
-        return column.is_numeric and _is_compact(column.number_examples, (8,)) and (
-            _is_compact(self._columns.numbers(column), (8,))
-        )  # fmt: skip
+        return (
+            column.is_numeric
+            and _is_compact(column.number_examples, (8,))
+            and (_is_compact(self._columns.numbers(column), (8,)))
+        )
 
     def is_hour(self, column: Column) -> bool:
         """Whether it has hours, as 8, 24 or 0815."""
@@ -93,12 +97,14 @@ class NumberTimes:
             [
                 Answer(option="--time COLUMN", field="time", meaning="another column has the times"),
                 Answer(
-                    option=f"--time-unit {unit or 's'}", field="time_unit", value=unit or "s",
+                    option=f"--time-unit {unit or 's'}",
+                    field="time_unit",
+                    value=unit or "s",
                     meaning="take them as they are: many rows then have one time",
                 ),
             ],
             self._columns.survey,
-        )  # fmt: skip
+        )
 
     def _counted(self, column: Column) -> tuple[str, int, bool]:
         zone = self._options.timezone
@@ -115,10 +121,12 @@ class NumberTimes:
         unit = _unit_of_elapsed(column.name)
         answers = [
             Answer(
-                option="--start TIME", field="start", value="",
+                option="--start TIME",
+                field="start",
+                value="",
                 meaning=f"when it began: the numbers are {unit} since then, as --start 2024-03-13T08:00:00",
             )
-        ]  # fmt: skip
+        ]
         numbers = [float(cell.replace(",", ".")) for cell in cells[:2] if is_float(cell)]
         if numbers and all(20_000 <= number <= 80_000 for number in numbers):
             answers.append(

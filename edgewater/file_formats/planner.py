@@ -154,10 +154,18 @@ def _of_layout(path: Path, layout: Layout, kind: str, content: Content, encoding
     if layout.trouble:
         raise StopError(f"{path}: {layout.trouble}")
     return Table(
-        format=kind, packed=content.packed, member=content.member, encoding=encoding, header=layout.names,
-        units=layout.units, first_line=layout.first + 1, pairs=layout.pairs, comments=layout.comments,
-        least=min(layout.width, _named(layout.names)), date_pattern=layout.date_pattern,
-    )  # fmt: skip
+        format=kind,
+        packed=content.packed,
+        member=content.member,
+        encoding=encoding,
+        header=layout.names,
+        units=layout.units,
+        first_line=layout.first + 1,
+        pairs=layout.pairs,
+        comments=layout.comments,
+        least=min(layout.width, _named(layout.names)),
+        date_pattern=layout.date_pattern,
+    )
 
 
 def _named(names: Sequence[str]) -> int:

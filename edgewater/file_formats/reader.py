@@ -222,9 +222,14 @@ class _Part:
         return True
 
     def _add_cells(
-        self, column: ColumnPlan, ts: array[int], codes: array[int], values: Sequence[str], cells: Cells,
+        self,
+        column: ColumnPlan,
+        ts: array[int],
+        codes: array[int],
+        values: Sequence[str],
+        cells: Cells,
         place: tuple[Block, Sequence[int] | None, list[Rejected]],
-    ) -> None:  # fmt: skip
+    ) -> None:
         for at, cell in enumerate(values):
             try:
                 number, text = cells[cell]

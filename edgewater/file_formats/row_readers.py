@@ -122,9 +122,14 @@ def _pieces(text: TextIO) -> Iterator[Iterable[str]]:
 
 
 def text_chunks(
-    path: Path, content: Content, encoding: str, dialect: Dialect, after_line: int = 0, rows: int = CHUNK_ROWS,
+    path: Path,
+    content: Content,
+    encoding: str,
+    dialect: Dialect,
+    after_line: int = 0,
+    rows: int = CHUNK_ROWS,
     width: int = 0,
-) -> Iterator[Chunk]:  # fmt: skip
+) -> Iterator[Chunk]:
     """The rows of a text file behind a line; as columns where `width` is given and all lines of a chunk are clean."""
     with text_of(path, content, encoding) as text:
         try:

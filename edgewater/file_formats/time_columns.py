@@ -23,10 +23,13 @@ __all__ = ["time_of"]
 
 _ZONE_IN_NAME = re.compile(r"(?<![A-Za-z])(?:UTC|GMT)(?:\s*([+-]\s?\d{1,2}(?::?\d{2})?))?(?![A-Za-z])", re.IGNORECASE)
 _PARTS = (
-    r"#?(?i:years?|yyyy|yr|jahr|ann[ée]e|año|anno)|#?YY", r"(?i:months?|mon|mo|monat|mois|mes|mese)|MM",
-    r"(?i:days?|dd|dy|tag|jour|d[ií]a|giorno)", r"(?i:hours?|hh|hr|stunde|heure|hora|ora)",
-    r"(?i:minutes?|min|mn|mi)|mm", r"(?i:seconds?|sec|ss|sekunde)",
-)  # fmt: skip
+    r"#?(?i:years?|yyyy|yr|jahr|ann[ée]e|año|anno)|#?YY",
+    r"(?i:months?|mon|mo|monat|mois|mes|mese)|MM",
+    r"(?i:days?|dd|dy|tag|jour|d[ií]a|giorno)",
+    r"(?i:hours?|hh|hr|stunde|heure|hora|ora)",
+    r"(?i:minutes?|min|mn|mi)|mm",
+    r"(?i:seconds?|sec|ss|sekunde)",
+)
 """Names of the columns where a time is written in parts."""
 
 
@@ -56,10 +59,15 @@ class _TimeColumns:
         if not unit:
             order = date_order(self._columns, columns, interval)
         return TimePlan(
-            indexes=tuple(each.index for each in columns), order=order, unit=unit, start_us=start_us, counted=counted,
+            indexes=tuple(each.index for each in columns),
+            order=order,
+            unit=unit,
+            start_us=start_us,
+            counted=counted,
             zone=self._zone(columns[:1] if interval.us else columns, unit),
-            interval_us=interval.us, first_interval=interval.first,
-        )  # fmt: skip
+            interval_us=interval.us,
+            first_interval=interval.first,
+        )
 
     def _time_indexes(self) -> tuple[int, ...]:
         if self._options.time:
@@ -132,11 +140,13 @@ class _TimeColumns:
     def _which(self, ways: Sequence[Sequence[Column]]) -> Doubt:
         answers = [
             Answer(
-                option=" ".join(f"--time {shlex.quote(each.name)}" for each in way), field="time",
-                value="\n".join(each.name for each in way), meaning="",
+                option=" ".join(f"--time {shlex.quote(each.name)}" for each in way),
+                field="time",
+                value="\n".join(each.name for each in way),
+                meaning="",
             )
             for way in ways
-        ]  # fmt: skip
+        ]
         names = ", ".join(quoted(each.name) for each in dict.fromkeys(itertools.chain(*ways)))
         return Doubt(f"which column is the time of a reading: {names}?", answers, self._survey)
 

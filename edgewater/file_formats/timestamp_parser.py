@@ -25,9 +25,13 @@ from .plan import TimePlan
 __all__ = ["UNITS", "Times", "zone_of"]
 
 UNITS = {
-    "s": Decimal(1_000_000), "ms": Decimal(1000), "us": Decimal(1), "ns": Decimal("0.001"), "days": Decimal(DAY_US),
+    "s": Decimal(1_000_000),
+    "ms": Decimal(1000),
+    "us": Decimal(1),
+    "ns": Decimal("0.001"),
+    "days": Decimal(DAY_US),
     "ticks": Decimal("0.1"),
-}  # fmt: skip
+}
 """Unit -> microseconds. A tick is that of .NET: 100 nanoseconds."""
 LOCAL_UNITS = frozenset({"days", "ticks"})
 """What counts from a midnight of the clock on the wall, not from one in UTC."""

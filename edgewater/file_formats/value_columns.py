@@ -25,9 +25,7 @@ _NAMES_OF_READINGS = re.compile(
 _NAMES_OF_SENSORS = re.compile(
     r"sensor|entity|\bname\b|_name\b|point|signal|item|^id$|messstelle|capteur", re.IGNORECASE
 )
-_VALUE = re.compile(
-    r"value|state|reading|wert|messwert|valeur|valor|waarde|result|measure|_value|val", re.IGNORECASE
-)  # fmt: skip
+_VALUE = re.compile(r"value|state|reading|wert|messwert|valeur|valor|waarde|result|measure|_value|val", re.IGNORECASE)
 _ROW_NUMBER = frozenset({"", "#", "unnamed: 0"})
 _UNIT_IN_NAME = re.compile(r"[(\[]\s*\*?([^()\[\]]{1,12}?)\s*[)\]]|,\s*([^\s,()]{1,8})(?=\s|$)")
 
@@ -82,9 +80,10 @@ class ReadingColumns:
                 raise StopError(f"--columns: {quoted(each.name)} has no number, but {quoted(each.examples[0])}")
         header = self._survey.table.header
         found = wanted or [
-            each for each in self._columns.all
+            each
+            for each in self._columns.all
             if each.index not in taken and header[each.index] and 2 * (each.numbers + each.switches) >= each.filled > 0
-        ]  # fmt: skip
+        ]
         if not found:
             names = ", ".join(self._columns.names[:20])
             raise StopError(f"{self._survey.file} has no numeric column beside the time; the columns are: {names}")
@@ -111,17 +110,21 @@ class ReadingColumns:
                 name = shlex.quote(each.name)
                 answers = [
                     Answer(
-                        option=f"--device-column {name}", field="device_column", value=each.name,
+                        option=f"--device-column {name}",
+                        field="device_column",
+                        value=each.name,
                         meaning=f"each {each.name} is a device",
                     )
-                ]  # fmt: skip
+                ]
                 if sum(other.numbers > 0.5 * other.filled for other in values if other is not each) == 1:
                     answers.append(
                         Answer(
-                            option=f"--name-column {name}", field="name_column", value=each.name,
+                            option=f"--name-column {name}",
+                            field="name_column",
+                            value=each.name,
                             meaning=f"each {each.name} is a reading of one device",
                         )
-                    )  # fmt: skip
+                    )
                 when = " ".join(head[index][shared[0][0]] for index in time.indexes)
                 subject = f"{len(shared[0])} rows have the time {when}, told apart by {quoted(each.name)}"
                 raise Doubt(subject, answers, self._survey)
@@ -179,10 +182,15 @@ class ReadingColumns:
         missing = self._missing(column)
         texts = words + survey.other_cells > 0.5 * column.filled or _are_codes(column)
         return ColumnPlan(
-            name=column.name, index=column.index, unit=unit, decimal=decimal, factors=factors, missing=missing,
+            name=column.name,
+            index=column.index,
+            unit=unit,
+            decimal=decimal,
+            factors=factors,
+            missing=missing,
             plain=plain and not survey.other_cells and not missing,
             texts=texts or (len(units) > 1 and not factors),
-        )  # fmt: skip
+        )
 
     def _missing(self, column: Column) -> str:
         """The numbers that mean "no reading". Doubt: one may be a reading."""

@@ -29,9 +29,17 @@ from edgewater import limits
 from edgewater.errors import DecodeError, LimitError, RejectError, quoted
 
 __all__ = [
-    "TYPES", "Column", "booleans", "column_of", "dictionary", "floats", "integers", "strings", "timestamps",
+    "TYPES",
+    "Column",
+    "booleans",
+    "column_of",
+    "dictionary",
+    "floats",
+    "integers",
+    "strings",
+    "timestamps",
     "validity_of",
-]  # fmt: skip
+]
 
 TYPES = ("timestamp", "float64", "int64", "bool", "string", "dictionary")
 _FIXED_WIDTH = {"timestamp": 8, "float64": 8, "int64": 8}
@@ -195,9 +203,13 @@ def dictionary(name: str, codes: Sequence[int | None] | array[int], names: tuple
 
 
 _MAKERS: dict[str, Callable[[str, Sequence[Any]], Column]] = {
-    "timestamp": timestamps, "float64": floats, "int64": integers, "bool": booleans, "string": strings,
+    "timestamp": timestamps,
+    "float64": floats,
+    "int64": integers,
+    "bool": booleans,
+    "string": strings,
     "dictionary": strings,
-}  # fmt: skip
+}
 
 
 def column_of(name: str, type_name: str, values: Sequence[Any]) -> Column:

@@ -67,10 +67,14 @@ def encode_dead_letter(payload: bytes, *, topic: str, reason: str, time_us: int)
     """The record's value."""
     return msgspec.msgpack.encode(
         DeadLetter(
-            _VERSION, time_us, topic[:TEXT_CHARACTERS_MAX], reason[:TEXT_CHARACTERS_MAX],
-            payload[:PAYLOAD_BYTES_MAX], len(payload),
+            _VERSION,
+            time_us,
+            topic[:TEXT_CHARACTERS_MAX],
+            reason[:TEXT_CHARACTERS_MAX],
+            payload[:PAYLOAD_BYTES_MAX],
+            len(payload),
         )
-    )  # fmt: skip
+    )
 
 
 def decode_dead_letter(data: bytes) -> DeadLetter:

@@ -16,9 +16,15 @@ from edgewater.system.listen_addresses import host_port
 from .load_balancing import Endpoint, parse_endpoints
 
 __all__ = [
-    "BROKERS_MAX", "MQTTS_PORT", "MQTT_PORT", "MQTT_URL_DEFAULT", "MqttAddress", "broker_urls", "parse_mqtt_endpoints",
+    "BROKERS_MAX",
+    "MQTTS_PORT",
+    "MQTT_PORT",
+    "MQTT_URL_DEFAULT",
+    "MqttAddress",
+    "broker_urls",
+    "parse_mqtt_endpoints",
     "parse_mqtt_url",
-]  # fmt: skip
+]
 
 MQTT_PORT, MQTTS_PORT = 1883, 8883
 MQTT_URL_DEFAULT = f"mqtt://127.0.0.1:{MQTT_PORT}"

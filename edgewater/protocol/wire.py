@@ -194,9 +194,25 @@ def _message(
     if size + len(body) > bytes_max:
         raise LimitError("batch bytes", size + len(body), bytes_max, "return fewer rows at once")
     fixed = _FIXED.pack(
-        _MAGIC, size, kind, body_version, coding, reason, epoch, seq_first, seq_last, rows, len(body), raw_bytes,
-        zlib.crc32(body), function_version, len(device), len(stream), len(function), len(trace),
-    )  # fmt: skip
+        _MAGIC,
+        size,
+        kind,
+        body_version,
+        coding,
+        reason,
+        epoch,
+        seq_first,
+        seq_last,
+        rows,
+        len(body),
+        raw_bytes,
+        zlib.crc32(body),
+        function_version,
+        len(device),
+        len(stream),
+        len(function),
+        len(trace),
+    )
     head = fixed + names
     return b"".join((head, _CRC.pack(zlib.crc32(head)), body))
 
@@ -237,11 +253,20 @@ def encode_batch(
 ) -> bytes:
     """One batch around the `body` that `encode_columns` made; `rows` is their number of rows, `shared` see SHARED."""
     return _message(
-        Kind.BATCH, body, device=check_device(device), epoch=epoch, seq_first=seq, seq_last=seq, rows=rows,
-        stream=check_stream(stream), function=check_function(function) if function else "",
-        function_version=function_version, trace=trace, body_version=SHARED if shared else _BODY_VERSION,
+        Kind.BATCH,
+        body,
+        device=check_device(device),
+        epoch=epoch,
+        seq_first=seq,
+        seq_last=seq,
+        rows=rows,
+        stream=check_stream(stream),
+        function=check_function(function) if function else "",
+        function_version=function_version,
+        trace=trace,
+        body_version=SHARED if shared else _BODY_VERSION,
         compress=compress,
-    )  # fmt: skip
+    )
 
 
 def encode_skip(
@@ -262,9 +287,16 @@ def encode_skip(
         rows = struct.pack(f"<{len(skipped)}I", *(item.rows for item in skipped))
         body = msgspec.msgpack.encode([streams, codes, rows])
     return _message(
-        Kind.SKIP, body, device=check_device(device), epoch=epoch, seq_first=seq_first, seq_last=seq_last,
-        rows=min(sum(item.rows for item in skipped), 0xFFFFFFFF), reason=reason, compress=True,
-    )  # fmt: skip
+        Kind.SKIP,
+        body,
+        device=check_device(device),
+        epoch=epoch,
+        seq_first=seq_first,
+        seq_last=seq_last,
+        rows=min(sum(item.rows for item in skipped), 0xFFFFFFFF),
+        reason=reason,
+        compress=True,
+    )
 
 
 def encode_close(*, device: str, epoch: int, seq_last: int) -> bytes:
@@ -278,9 +310,15 @@ def encode_marker(
     """An OUT marker, or an IN marker with place of its OUT and the dedup state of the shard there. LimitError
     where that does not fit into a record of the log, the only place where markers are."""
     return _message(
-        kind, state, epoch=table_number, seq_first=shard, seq_last=out_offset, rows=out_partition, compress=True,
+        kind,
+        state,
+        epoch=table_number,
+        seq_first=shard,
+        seq_last=out_offset,
+        rows=out_partition,
+        compress=True,
         bytes_max=limits.LOG_RECORD_BYTES_MAX,
-    )  # fmt: skip
+    )
 
 
 def message_header(data: bytes | memoryview) -> Header:
@@ -288,9 +326,25 @@ def message_header(data: bytes | memoryview) -> Header:
     if len(data) < _FIXED.size + _CRC.size:
         raise DecodeError(f"message of {len(data)} bytes; a header alone has at least {_FIXED.size + _CRC.size}")
     (
-        magic, size, kind, body_version, coding, reason, epoch, seq_first, seq_last, rows,
-        body_bytes, raw_bytes, body_crc32, function_version, device_bytes, stream_bytes, function_bytes, trace_bytes,
-    ) = _FIXED.unpack_from(data)  # fmt: skip
+        magic,
+        size,
+        kind,
+        body_version,
+        coding,
+        reason,
+        epoch,
+        seq_first,
+        seq_last,
+        rows,
+        body_bytes,
+        raw_bytes,
+        body_crc32,
+        function_version,
+        device_bytes,
+        stream_bytes,
+        function_bytes,
+        trace_bytes,
+    ) = _FIXED.unpack_from(data)
     if magic != _MAGIC:
         raise DecodeError(f"message starts with {bytes(magic).hex()}, not with {_MAGIC.hex()}")
     names_end = _FIXED.size + device_bytes + stream_bytes + function_bytes + trace_bytes
@@ -306,10 +360,24 @@ def message_header(data: bytes | memoryview) -> Header:
             bytes(data[_FIXED.size : trace_at]), device_bytes, stream_bytes, kind == Kind.BATCH
         )
         header = Header(
-            _KINDS.get(kind) or Kind(kind), device, epoch, seq_first, seq_last, rows, stream, function,
-            function_version, bytes(data[trace_at:names_end]), Reason(reason) if reason else Reason.NONE, body_version,
-            coding, body_bytes, raw_bytes, body_crc32, size,
-        )  # fmt: skip
+            _KINDS.get(kind) or Kind(kind),
+            device,
+            epoch,
+            seq_first,
+            seq_last,
+            rows,
+            stream,
+            function,
+            function_version,
+            bytes(data[trace_at:names_end]),
+            Reason(reason) if reason else Reason.NONE,
+            body_version,
+            coding,
+            body_bytes,
+            raw_bytes,
+            body_crc32,
+            size,
+        )
         return _checked_header(header)
     except (ValueError, RejectError) as error:
         raise DecodeError(f"header: {error}") from None

@@ -93,8 +93,9 @@ def table_lines(
         shown = _fitting(least, width)
         widths = _widths(least[:shown], most[:shown], width)
     # As many cells as there are widths: the columns that fit.
-    lines = _lines([[cut(cell, wide, ellipsis) for cell, wide in zip(row, widths, strict=False)] for row in rows],
-                   widths, right)  # fmt: skip
+    lines = _lines(
+        [[cut(cell, wide, ellipsis) for cell, wide in zip(row, widths, strict=False)] for row in rows], widths, right
+    )
     lines.insert(1, _GAP.join("-" * wide for wide in widths))
     cells_cut = any(a > b for a, b in zip(wanted, widths, strict=False))
     return TableText(lines, len(wanted) - len(widths), cells_cut)

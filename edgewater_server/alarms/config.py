@@ -111,10 +111,18 @@ class Rules:
         if kind == "python":
             self.functions[name] = self._function(table)
         return Receiver(
-            name, kind, table.texts(kind), per_hour, _reference(table, "secret"),
-            _broker(table) if kind == "mqtt" else server, text, over, table.table("json").values or None,
-            self._hours(table, "quiet"), _seconds(table, "keep") or 86_400.0,
-        )  # fmt: skip
+            name,
+            kind,
+            table.texts(kind),
+            per_hour,
+            _reference(table, "secret"),
+            _broker(table) if kind == "mqtt" else server,
+            text,
+            over,
+            table.table("json").values or None,
+            self._hours(table, "quiet"),
+            _seconds(table, "keep") or 86_400.0,
+        )
 
     def _function(self, table: TomlTable) -> Any:
         places = table.texts("python")
@@ -165,11 +173,16 @@ class Rules:
                 table.wrong(f"there is no field {{{field}}}; {nearest(field, _FIELDS, 'there are')}", "text")
         own = _limit(table) if keys == _OF_LIMITS else _silence(table) if condition == "silent" else _asked(table)
         of_all: dict[str, Any] = {
-            "name": name, "to": self._to(table, name),
+            "name": name,
+            "to": self._to(table, name),
             "severity": table.text("severity", "warning", "info", "critical"),
-            "watches": _chosen(table), "reading": table.text("reading"), "hours": self._hours(table, "hours"),
-            "hold_s": _seconds(table, "for"), "ends_after_s": _seconds(table, "ends_after"), "text": table.text("text"),
-        }  # fmt: skip
+            "watches": _chosen(table),
+            "reading": table.text("reading"),
+            "hours": self._hours(table, "hours"),
+            "hold_s": _seconds(table, "for"),
+            "ends_after_s": _seconds(table, "ends_after"),
+            "text": table.text("text"),
+        }
         return Alarm(**of_all | own)
 
 
@@ -222,10 +235,12 @@ def _asked(table: TomlTable) -> dict[str, Any]:
         table.wrong(f'write {how} = 5 and within = "10m", of an hour at most', how)
     words = f"{how} by more than {by:g} within {table.text('within')}"
     return {
-        "kind": "asked", "sql": change_sql(table.text("reading"), by, within_s, rises=how == "rises"),
-        "every_s": min(_OFTEN_S, within_s / 4), "condition": f"{table.text('reading')} {words}",
+        "kind": "asked",
+        "sql": change_sql(table.text("reading"), by, within_s, rises=how == "rises"),
+        "every_s": min(_OFTEN_S, within_s / 4),
+        "condition": f"{table.text('reading')} {words}",
         "text": table.text("text") or f"{{name}}: {{reading}} {words}, to {{value}} {{unit}}",
-    }  # fmt: skip
+    }
 
 
 def _chosen(table: TomlTable) -> Chosen:

@@ -60,9 +60,13 @@ class HomeAssistant:
                     about = {"identifiers": [f"edgewater_{device}"], "name": registered.get("name", device)}
                     unit = registered.get(f"{reading}.unit")
                     config = {
-                        "name": reading, "unique_id": sensor, "state_topic": f"{topic}/state", "device": about,
-                        "state_class": "measurement", "origin": {"name": "Edgewater"},
-                    }  # fmt: skip
+                        "name": reading,
+                        "unique_id": sensor,
+                        "state_topic": f"{topic}/state",
+                        "device": about,
+                        "state_class": "measurement",
+                        "origin": {"name": "Edgewater"},
+                    }
                     keep(f"{topic}/config", config | ({"unit_of_measurement": unit} if unit else {}))
                 self._told_us[sensor] = row["at_us"]
                 keep(f"{topic}/state", row["value"])

@@ -38,12 +38,18 @@ class Current:
     def words(self, known: Mapping[str, str], zone: tzinfo | None) -> tuple[str, str]:
         """The line that tells of it, and what it is called later. `known` is what the register has of the device."""
         fields = {
-            **{name: "" for name in FIELD.findall(self.alarm.text) if name.startswith("label.")}, **known,
-            "name": known.get("name") or self.device, "device": self.device, "reading": self.reading,
-            "site": self.site or known.get("site", ""), "since": time_text(self.since, zone),
-            "value": _number(self.value), "bound": _number(self.bound), "unit": known.get(f"{self.reading}.unit", ""),
+            **{name: "" for name in FIELD.findall(self.alarm.text) if name.startswith("label.")},
+            **known,
+            "name": known.get("name") or self.device,
+            "device": self.device,
+            "reading": self.reading,
+            "site": self.site or known.get("site", ""),
+            "since": time_text(self.since, zone),
+            "value": _number(self.value),
+            "bound": _number(self.bound),
+            "unit": known.get(f"{self.reading}.unit", ""),
             **self.more,
-        }  # fmt: skip
+        }
         unit = " {unit}" if fields["unit"] else ""
         if self.site:
             later = f"{self.alarm.together.removeprefix('label.').capitalize()} {{site}}: silent as a whole"

@@ -25,9 +25,21 @@ from .tracker import Entry
 __all__ = ["FIELDS", "MESSAGES", "Message", "Messages"]
 
 FIELDS = (
-    "alarm", "event", "device", "site", "reading", "since", "severity", "text",
-    "number", "name", "value", "bound", "unit", "until",
-)  # fmt: skip
+    "alarm",
+    "event",
+    "device",
+    "site",
+    "reading",
+    "since",
+    "severity",
+    "text",
+    "number",
+    "name",
+    "value",
+    "bound",
+    "unit",
+    "until",
+)
 _SCHEMA = pa.schema(
     [
         *(column(name, fold="key") for name in ("message", "receiver")),
@@ -107,9 +119,17 @@ class Messages:
 
 def _fields(entry: Entry, known: Mapping[str, str]) -> dict[str, str]:
     values = {
-        "alarm": entry.rule, "number": entry.alarm, "device": entry.device, "name": known.get("name", entry.device),
-        "site": entry.site, "reading": entry.reading, "severity": entry.severity, "value": entry.value,
-        "bound": entry.bound, "unit": known.get(f"{entry.reading}.unit"), "since": entry.since.isoformat(),
+        "alarm": entry.rule,
+        "number": entry.alarm,
+        "device": entry.device,
+        "name": known.get("name", entry.device),
+        "site": entry.site,
+        "reading": entry.reading,
+        "severity": entry.severity,
+        "value": entry.value,
+        "bound": entry.bound,
+        "unit": known.get(f"{entry.reading}.unit"),
+        "since": entry.since.isoformat(),
         "until": entry.until and entry.until.isoformat(),
-    }  # fmt: skip
+    }
     return {name: "" if value is None else str(value) for name, value in values.items()}

@@ -187,9 +187,13 @@ def _produce(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
 
     server, wait_ms = secret(receiver.server), int(TIMEOUT_S * 1000)
     producer = connected(
-        KafkaProducer, bootstrap_servers=server, acks="all", max_block_ms=wait_ms, request_timeout_ms=wait_ms,
+        KafkaProducer,
+        bootstrap_servers=server,
+        acks="all",
+        max_block_ms=wait_ms,
+        request_timeout_ms=wait_ms,
         delivery_timeout_ms=wait_ms + 1,
-    )  # fmt: skip
+    )
     try:
         for message in messages:
             key, headers = message.fields["device"].encode(), [("id", message.id.encode())]

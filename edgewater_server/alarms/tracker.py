@@ -148,11 +148,21 @@ class Book:
         text, subject = found.words(known, self._rules.zone)
         is_news = found.until is None or found.until >= max(self._began, now - _NEWS)
         entry = Entry(
-            alarm=self._number + 1, state="ended" if found.until else "raised", rule=rule.name, kind=rule.kind,
-            severity=rule.severity, device=found.device, site=found.site or known.get("site", ""),
-            reading=found.reading, text=text, subject=subject, since=found.since, value=found.value, bound=found.bound,
+            alarm=self._number + 1,
+            state="ended" if found.until else "raised",
+            rule=rule.name,
+            kind=rule.kind,
+            severity=rule.severity,
+            device=found.device,
+            site=found.site or known.get("site", ""),
+            reading=found.reading,
+            text=text,
+            subject=subject,
+            since=found.since,
+            value=found.value,
+            bound=found.bound,
             told="\n".join(rule.to) if is_news else "",
-        )  # fmt: skip
+        )
         self._changed.add(self._add(entry))
         if found.until is None:
             self.events.append((entry, "raised", text))

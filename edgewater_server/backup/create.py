@@ -79,10 +79,20 @@ def _write_backup(stack: StackIdentity, partial: Path, folder: Path, warn: Calla
         if (stack.directory / path).is_dir():
             folders[path] = (stack.directory / path).stat().st_mode & 0o777
     manifest = Manifest(
-        format=FORMAT, version=VERSION, edgewater=version("edgewater"), at=started_at, transaction=transaction,
-        lake=stack.lake, lake_id=stack.lake_id, stack_id=stack.stack_id, host=stack.host,
-        directory=str(stack.directory), sequence=sequence, folders=folders, files=files,
-    )  # fmt: skip
+        format=FORMAT,
+        version=VERSION,
+        edgewater=version("edgewater"),
+        at=started_at,
+        transaction=transaction,
+        lake=stack.lake,
+        lake_id=stack.lake_id,
+        stack_id=stack.stack_id,
+        host=stack.host,
+        directory=str(stack.directory),
+        sequence=sequence,
+        folders=folders,
+        files=files,
+    )
     write_manifest(partial, manifest)
     sync_folder(partial)
     table_bytes = sum(checksum.size for checksum in copied.checksums.values())

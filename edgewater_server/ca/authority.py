@@ -113,8 +113,12 @@ class Authority:
             number, pem = self.store.rows("SELECT number, certificate FROM authorities ORDER BY number LIMIT 1")[0]
             self.store.rows(
                 "INSERT INTO tokens (digest, name, hosts, authority, until_s) VALUES (?, ?, ?, ?, ?)",
-                _digest(secret), name, json.dumps(hosts), number, now_s + life_s,
-            )  # fmt: skip
+                _digest(secret),
+                name,
+                json.dumps(hosts),
+                number,
+                now_s + life_s,
+            )
         return Token(url, fingerprint_of(ssl.PEM_cert_to_DER_cert(pem)), secret)
 
     def knows(self, secret: bytes) -> bool:
@@ -212,8 +216,10 @@ class Authority:
         if found.replaced:
             log.warning(
                 "%s came with a certificate that it had replaced: it was restored from a copy, or somebody has its "
-                "key; if so, `edgewater ca revoke %s`", one.name, one.name,
-            )  # fmt: skip
+                "key; if so, `edgewater ca revoke %s`",
+                one.name,
+                one.name,
+            )
             self.store.rows("UPDATE certificates SET replaced = 0 WHERE serial = ?", one.serial)
         self.store.replaced_by(one.serial, one.name, one.key if is_service(one.name) else None)
         return found
@@ -252,8 +258,9 @@ class Authority:
         for authority in self.trusted:
             rows = self.store.rows(
                 "SELECT serial, revoked_s FROM certificates WHERE authority = ? AND revoked_s NOT NULL AND until_s > ?",
-                authority, now_s,
-            )  # fmt: skip
+                authority,
+                now_s,
+            )
             lists.append(self.signer(authority).revocations(rows, number, now_s))
         self.store.keep(list_number=number, revoked="".join(lists))
 
@@ -304,8 +311,10 @@ def _add_authority(store: Store, now_s: int) -> int:
     key, made = new_authority(now_s, AUTHORITY_LIFE_S)
     ((number,),) = store.rows(
         "INSERT INTO authorities (key, certificate, until_s) VALUES (?, ?, ?) RETURNING number",
-        key, made.pem, made.until_s,
-    )  # fmt: skip
+        key,
+        made.pem,
+        made.until_s,
+    )
     return int(number)
 
 

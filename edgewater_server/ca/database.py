@@ -133,8 +133,15 @@ class Store:
         self.rows(
             "INSERT INTO certificates (name, serial, authority, learned, from_s, until_s, key, pem) "
             "VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
-            one.name, one.serial, one.authority, one.learned, one.from_s, one.until_s, key, pem,
-        )  # fmt: skip
+            one.name,
+            one.serial,
+            one.authority,
+            one.learned,
+            one.from_s,
+            one.until_s,
+            key,
+            pem,
+        )
 
     def replaced_by(self, serial: str, name: str, key: bytes | None) -> None:
         """The holder of this one has no use for its older ones. Several servers may be one service, each with its own
@@ -142,8 +149,11 @@ class Store:
         self.rows(
             "UPDATE certificates SET replaced = 1 WHERE name = ? AND NOT replaced AND (? IS NULL OR key = ?) "
             "AND id < (SELECT id FROM certificates WHERE serial = ?)",
-            name, key, key, serial,
-        )  # fmt: skip
+            name,
+            key,
+            key,
+            serial,
+        )
 
     def pem(self, serial: str) -> str:
         """The certificate itself."""

@@ -26,18 +26,24 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="alarms_command", metavar="COMMAND", required=True)
     _command(commands, "check", _check, "read the alarms of a settings file, and say what they watch", "")
     past = _command(
-        commands, "test", _test, "what would have been an alarm, over rows that the lake has; tells nobody",
+        commands,
+        "test",
+        _test,
+        "what would have been an alarm, over rows that the lake has; tells nobody",
         " --since '7 days'",
-    )  # fmt: skip
+    )
     past.add_argument(
         "--since", default="1 day", metavar="TIME", help="'3 h', '7 days', yesterday or 2026-01-01 (default: 1 day)"
     )
     test = _command(commands, "try", _try, "send a message to a receiver, as an alarm would", " shift")
     test.add_argument("receiver", help="NAME of [to.NAME]")
     run = _command(
-        commands, "run", _run, "judge what comes and tell who is to know, as `edgewater up` does",
+        commands,
+        "run",
+        _run,
+        "judge what comes and tell who is to know, as `edgewater up` does",
         " --config plant.toml --dir edgewater-data",
-    )  # fmt: skip
+    )
     run.add_argument("--run-dir", type=Path, help="directory for the status file")
     told = _command(
         commands, "list", _list, "open alarms and those of the last day, and who was told", "", config=False
@@ -58,10 +64,12 @@ def _command(
     commands: Any, name: str, run: Any, told: str, example: str, *, config: bool = True
 ) -> argparse.ArgumentParser:
     parser: argparse.ArgumentParser = commands.add_parser(
-        name, help=told, description=f"{told[0].upper()}{told[1:]}.",
+        name,
+        help=told,
+        description=f"{told[0].upper()}{told[1:]}.",
         epilog=f"examples:\n  edgewater alarms {name}{example}\n",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-    )  # fmt: skip
+    )
     if config:
         parser.add_argument("--config", type=Path, default=_CONFIG, metavar="FILE.toml", help="default: %(default)s")
     parser.set_defaults(run=run)
@@ -97,11 +105,13 @@ def _test(arguments: argparse.Namespace) -> int:
         found = past_alarms(lake, rules, known, _since(arguments.since))
     rows = [
         {
-            "since": one.since, "until": one.until, "text": one.words(known(one.device), rules.zone)[0],
+            "since": one.since,
+            "until": one.until,
+            "text": one.words(known(one.device), rules.zone)[0],
             "to": ", ".join(one.alarm.to),
         }
         for one in found[:_SHOWN_MAX]
-    ]  # fmt: skip
+    ]
     print_table(rows, "nothing would have been an alarm")
     counts = Counter(one.alarm.name for one in found)
     for name in rules.alarms:

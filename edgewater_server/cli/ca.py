@@ -45,10 +45,12 @@ def add_ca_commands(parser: argparse.ArgumentParser) -> None:
         epilog="examples:\n  edgewater ca init --dir /var/lib/edgewater-ca\n",
     )
     init.add_argument(
-        "--certificate-life", default=CERTIFICATE_LIFE, metavar="TIME",
+        "--certificate-life",
+        default=CERTIFICATE_LIFE,
+        metavar="TIME",
         help=f"how long certificates hold; renewed at two thirds of it, so a device may be off for the last third "
         f"(default: {CERTIFICATE_LIFE})",
-    )  # fmt: skip
+    )
     init.set_defaults(run=_init)
     serve = commands.add_parser(
         "serve",
@@ -120,9 +122,10 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("name", metavar="NAME", nargs="?", default="", help="the device, or service:<role>")
     parser.add_argument(
-        "--password", action="store_true",
+        "--password",
+        action="store_true",
         help="a user and a password instead, for a small device without certificates; anew, when it has one",
-    )  # fmt: skip
+    )
     _add_directory(parser, "--ca")
     _add_hosts(parser)
     parser.add_argument(
@@ -137,9 +140,13 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
 def _add_directory(parser: argparse.ArgumentParser, option: str, *, new: bool = False) -> None:
     of_up = not new and OF_UP.exists() and not DIRECTORY_DEFAULT.exists()
     parser.add_argument(
-        option, dest="dir", type=Path, default=OF_UP if of_up else DIRECTORY_DEFAULT, metavar="DIR",
+        option,
+        dest="dir",
+        type=Path,
+        default=OF_UP if of_up else DIRECTORY_DEFAULT,
+        metavar="DIR",
         help=f"the CA's directory (default: {DIRECTORY_DEFAULT}{'' if new else f', else {OF_UP}'})",
-    )  # fmt: skip
+    )
 
 
 def _add_hosts(parser: argparse.ArgumentParser) -> None:

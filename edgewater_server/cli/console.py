@@ -38,21 +38,29 @@ def add_console_command(parser: argparse.ArgumentParser) -> None:
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
     parser.add_argument(
-        "what", nargs="?", choices=("password", "revoke"), metavar="password|revoke",
+        "what",
+        nargs="?",
+        choices=("password", "revoke"),
+        metavar="password|revoke",
         help="give NAME a password, asked for or read from standard input; or take it away. Either signs NAME out",
-    )  # fmt: skip
+    )
     parser.add_argument("name", nargs="?", default="", metavar="NAME", help="who signs in")
     parser.add_argument(
-        "--role", choices=ROLES, default="", metavar="ROLE",
+        "--role",
+        choices=ROLES,
+        default="",
+        metavar="ROLE",
         help="with password: look (and ask), or change (default: as before; change for a new name)",
-    )  # fmt: skip
+    )
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
     )
     parser.add_argument(
-        "--host", default="127.0.0.1", metavar="ADDRESS",
+        "--host",
+        default="127.0.0.1",
+        metavar="ADDRESS",
         help="address to listen at, for other machines once somebody has a password (default: %(default)s)",
-    )  # fmt: skip
+    )
     parser.add_argument(
         "--port", type=int, choices=range(65536), default=8088, metavar="PORT", help="0: any (default: %(default)s)"
     )

@@ -39,32 +39,45 @@ _TITLE_LINES_MAX = 20
 def add_register_commands(commands: Any) -> None:
     """Add the four."""
     known = _command(
-        commands, "set", _set, "say where a device is, whose it is, and what its readings mean",
+        commands,
+        "set",
+        _set,
+        "say where a device is, whose it is, and what its readings mean",
         "  edgewater devices set pump-7 site=north label.kind=pump temperature.unit=°C\n"
         "  edgewater devices set pump-7 name='Pump in hall 2' owner=\n",
-    )  # fmt: skip
+    )
     known.add_argument("device", help="as it calls itself; '*' for the units of all devices' readings")
     known.add_argument(
-        "changes", nargs="+", metavar="KEY=VALUE",
+        "changes",
+        nargs="+",
+        metavar="KEY=VALUE",
         help="name, site, owner, position, expected (no: it may be silent), label.NAME, or READING.unit, .low, .high; "
         "nothing clears",
-    )  # fmt: skip
+    )
     known.add_argument("--new", action="store_true", help="a device that has never sent anything")
     show = _command(commands, "show", _show, "what is registered of a device", "  edgewater devices show pump-7\n")
     show.add_argument("device")
     out = _command(commands, "export", _export, "the register as CSV", "  edgewater devices export devices.csv\n")
     out.add_argument("file", type=Path, metavar="FILE.csv")
-    back = _command(commands, "import", _import, "take the register from a CSV, as a spreadsheet saves it",
-                    "  edgewater devices import devices.csv\n")  # fmt: skip
+    back = _command(
+        commands,
+        "import",
+        _import,
+        "take the register from a CSV, as a spreadsheet saves it",
+        "  edgewater devices import devices.csv\n",
+    )
     back.add_argument("file", type=Path, metavar="FILE.csv")
     back.add_argument("--new", action="store_true", help="with devices that have never sent anything")
 
 
 def _command(commands: Any, name: str, run: Any, told: str, examples: str) -> argparse.ArgumentParser:
     parser: argparse.ArgumentParser = commands.add_parser(
-        name, help=told, description=f"{told[0].upper()}{told[1:]}.", epilog=f"examples:\n{examples}",
+        name,
+        help=told,
+        description=f"{told[0].upper()}{told[1:]}.",
+        epilog=f"examples:\n{examples}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-    )  # fmt: skip
+    )
     parser.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory, or a lake")
     parser.set_defaults(run=run)
     return parser

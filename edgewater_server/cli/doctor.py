@@ -37,9 +37,11 @@ def add_doctor_command(parser: argparse.ArgumentParser) -> None:
     parser.epilog = _EXAMPLES
     parser.add_argument("--security", action="store_true", help="grade how the deployment is protected")
     parser.add_argument(
-        "--dir", type=Path, default=DIRECTORY_DEFAULT,
+        "--dir",
+        type=Path,
+        default=DIRECTORY_DEFAULT,
         help="the stack's directory, or one with status files like /run/edgewater (default: %(default)s)",
-    )  # fmt: skip
+    )
     parser.add_argument("--mqtt", action="append", default=[], metavar="URL", help="with --security: a further broker")
     parser.add_argument(
         "--identity", action="append", type=Path, default=[], metavar="DIR", help="with --security: a further identity"

@@ -36,8 +36,9 @@ def add_gateway_command(parser: argparse.ArgumentParser) -> None:
         parser,
         "Takes HTTP requests to /f/NAME/, /d/DEVICE/f/NAME/ and /site/SITE/f/NAME/ to a device that serves the "
         "function NAME, until Ctrl-C. `edgewater up` does so by itself. Needs: pip install 'edgewater[console]'.",
-        "gateway", "gateway --host 0.0.0.0 --identity gateway --config edgewater.toml",
-    )  # fmt: skip
+        "gateway",
+        "gateway --host 0.0.0.0 --identity gateway --config edgewater.toml",
+    )
     parser.add_argument("--config", type=Path, metavar="FILE.toml", help="settings file: [gateway] and [[calls]]")
     add_options(parser, GatewaySettings)
     parser.set_defaults(run=_serve)
@@ -100,9 +101,10 @@ def add_support_command(commands: Any) -> None:
     """Add `support` to the commands of `edgewater devices`."""
     parser = commands.add_parser("support", help="fetch a device's state and log as one file")
     _describe(
-        parser, "Fetches versions, settings, state and the last lines of the log from a device, without secrets.",
+        parser,
+        "Fetches versions, settings, state and the last lines of the log from a device, without secrets.",
         "devices support boiler-7",
-    )  # fmt: skip
+    )
     parser.add_argument("device", help="as it calls itself")
     parser.add_argument("--out", type=Path, metavar="FILE.json", help="where to (default: DEVICE-support.json)")
     add_gateway_options(parser)
@@ -120,9 +122,10 @@ def _support(arguments: argparse.Namespace) -> int:
 def add_trace_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater trace` to its parser."""
     _describe(
-        parser, "Shows the way of a call: the devices that were tried, and the rows that came of it.",
+        parser,
+        "Shows the way of a call: the devices that were tried, and the rows that came of it.",
         "trace 4bf92f3577b34da6a3ce929d0e0e4736",
-    )  # fmt: skip
+    )
     parser.add_argument("id", metavar="ID", help="an answer's header Edgewater-Id, or a row's column trace")
     add_gateway_options(parser)
     parser.set_defaults(run=_trace)

@@ -53,9 +53,12 @@ def add_up_command(parser: argparse.ArgumentParser) -> None:
     )
     for name, usual in (("mqtt", MQTT_PORT), ("http", 8080)):
         parser.add_argument(
-            f"--{name}-port", type=_port, default=None, metavar="PORT",
+            f"--{name}-port",
+            type=_port,
+            default=None,
+            metavar="PORT",
             help=f"default: the one of the last start, else {usual} if it is free, else any",
-        )  # fmt: skip
+        )
     parser.set_defaults(run=_run)
 
 

@@ -234,8 +234,11 @@ async def _refuse(scope: Message, send: Send, status: int, why: str) -> None:
 async def _answer(send: Send, status: int, document: dict[str, Any], *headers: tuple[str, str]) -> None:
     body = json.dumps(document).encode()
     all_headers = [("content-type", "application/json"), ("content-length", str(len(body))), *headers]
-    await send({
-        "type": "http.response.start", "status": status,
-        "headers": [(name.encode(), value.encode("latin-1")) for name, value in all_headers],
-    })  # fmt: skip
+    await send(
+        {
+            "type": "http.response.start",
+            "status": status,
+            "headers": [(name.encode(), value.encode("latin-1")) for name, value in all_headers],
+        }
+    )
     await send({"type": "http.response.body", "body": body})

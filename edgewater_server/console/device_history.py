@@ -76,9 +76,12 @@ def series(
             values.append(row[key] if key in ("at", "count") else _finite(row[key]))
     shown = [{"name": name, **found[name]} for name in sorted(found)]
     return {
-        "from": start, "to": end, "step": step, "readings": shown[:READINGS_MAX],
+        "from": start,
+        "to": end,
+        "step": step,
+        "readings": shown[:READINGS_MAX],
         "more": max(0, len(shown) - READINGS_MAX),
-    }  # fmt: skip
+    }
 
 
 def _steps(snapshot: Snapshot, table: str, what: tuple[str, int, int], step: int, names: Sequence[str]) -> pa.Table:

@@ -94,10 +94,17 @@ class Imports:
         """What the page shows of it."""
         file = self._file(identifier)
         return {
-            "name": file.name, "bytes": file.size, "came": file.came, "state": file.state, "found": file.found,
-            "share": file.share, "said": file.said, "command": file.command(self._directory),
-            "device": file.wanted.device, "options": msgspec.to_builtins(file.wanted.options),
-        }  # fmt: skip
+            "name": file.name,
+            "bytes": file.size,
+            "came": file.came,
+            "state": file.state,
+            "found": file.found,
+            "share": file.share,
+            "said": file.said,
+            "command": file.command(self._directory),
+            "device": file.wanted.device,
+            "options": msgspec.to_builtins(file.wanted.options),
+        }
 
     # -- files -------------------------------------------------------------------------------------------------
 

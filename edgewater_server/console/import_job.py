@@ -92,9 +92,14 @@ class BroughtFile:
         self.stop()
         try:
             process = subprocess.Popen(
-                command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-                encoding="utf-8", errors="replace",
-            )  # fmt: skip
+                command,
+                cwd=self.folder,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                encoding="utf-8",
+                errors="replace",
+            )
         except OSError as error:
             raise StopError(f"no process can be started: {error.strerror}") from None
         self._process, self.state, self.share, self.said = process, state, None, ""

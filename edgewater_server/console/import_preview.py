@@ -67,13 +67,18 @@ def _columns(plan: Plan, path: Path) -> list[dict[str, Any]]:
     for at, name in enumerate(plan.header[:COLUMNS_SHOWN]):
         one = readings.get(at)
         meaning = (
-            "time" if at in plan.time.indexes
-            else "device" if at == plan.device_index
-            else "name" if at == plan.name_index
-            else "left out" if one is None
-            else "value" if plan.name_index is not None
+            "time"
+            if at in plan.time.indexes
+            else "device"
+            if at == plan.device_index
+            else "name"
+            if at == plan.name_index
+            else "left out"
+            if one is None
+            else "value"
+            if plan.name_index is not None
             else "reading"
-        )  # fmt: skip
+        )
         known = one.name if one is not None and plan.name_index is None else name or f"column {at + 1}"
         found.append(
             {"name": known, "meaning": meaning, "unit": "" if one is None else one.unit, "first": "", "lands": None}

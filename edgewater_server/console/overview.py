@@ -80,10 +80,12 @@ def overview_of(document: Mapping[str, Any]) -> dict[str, Any]:
         "places": [
             {"name": name, "place": place}
             for name, place in (
-                ("MQTT", stack.get("mqtt_url")), *(("HTTP", url) for url in stack.get("http_urls", ())),
-                ("log", stack.get("bootstrap_servers")), ("lake", stack.get("lake")),
+                ("MQTT", stack.get("mqtt_url")),
+                *(("HTTP", url) for url in stack.get("http_urls", ())),
+                ("log", stack.get("bootstrap_servers")),
+                ("lake", stack.get("lake")),
             )
             if place
         ],
         "alarms": document["alarms"][-ALARMS_SHOWN:][::-1],
-    }  # fmt: skip
+    }

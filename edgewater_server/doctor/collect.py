@@ -68,11 +68,15 @@ class Part:
         files = [self.folder / word for word in self.arguments if word.endswith(".py")]
         plain = tuple(plain_elsewhere(",".join(self.brokers)))
         return Process(
-            part=self.name, pid=self.pid, root=root, restrained=restrained,
-            password_shown=holds_password(" ".join(self.arguments)), plain_urls=plain,
+            part=self.name,
+            pid=self.pid,
+            root=root,
+            restrained=restrained,
+            password_shown=holds_password(" ".join(self.arguments)),
+            plain_urls=plain,
             function_files=tuple(str(file.resolve()) for file in files if self.command == "agent" and file.exists()),
             settings_file=self.settings.get("config", ""),
-        )  # fmt: skip
+        )
 
 
 def gather(
@@ -200,8 +204,10 @@ def _folders(directory: Path, parts: Sequence[Part]) -> list[Folder]:
             found[{"agent": f"spool of {part.name}", "worker": "lake"}.get(part.command, part.command)] = path
     return [
         Folder(
-            what=what, path=str(path.resolve()), others=local_machine.others_can_read(path),
+            what=what,
+            path=str(path.resolve()),
+            others=local_machine.others_can_read(path),
             encrypted=local_machine.disk_encrypted(path),
         )
         for what, path in found.items()
-    ]  # fmt: skip
+    ]

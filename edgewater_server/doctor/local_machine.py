@@ -13,9 +13,15 @@ import struct
 from pathlib import Path
 
 __all__ = [
-    "arguments_of", "disk_encrypted", "environment_of", "family", "listeners", "others_can_read", "others_can_write",
+    "arguments_of",
+    "disk_encrypted",
+    "environment_of",
+    "family",
+    "listeners",
+    "others_can_read",
+    "others_can_write",
     "rights_of",
-]  # fmt: skip
+]
 
 _PROC = Path("/proc")
 _LISTENS = "0A"

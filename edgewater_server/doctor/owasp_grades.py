@@ -46,9 +46,17 @@ def worst(findings: Iterable[Finding]) -> str:
 def grade(evidence: Evidence) -> list[Finding]:
     """All findings, by category; each category has at least one."""
     judges: tuple[Callable[[Evidence], Iterator[tuple[str, str, str]]], ...] = (
-        _passwords, _services, _interfaces, _updates, _components,
-        _privacy, _transfer, _management, _defaults, _physical,
-    )  # fmt: skip
+        _passwords,
+        _services,
+        _interfaces,
+        _updates,
+        _components,
+        _privacy,
+        _transfer,
+        _management,
+        _defaults,
+        _physical,
+    )
     return [Finding(name, *found) for name, judge in zip(CATEGORIES, judges, strict=True) for found in judge(evidence)]
 
 

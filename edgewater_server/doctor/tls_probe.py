@@ -74,6 +74,12 @@ def probe(kind: str, part: str, host: str, port: int, *, elsewhere: bool) -> Ser
     elif kind == "log":
         admits = _log_serves(host, port, context)
     return ServerPort(
-        kind=kind, part=part, address=address, elsewhere=elsewhere, tls=tls, admits=admits, overhears=overhears,
+        kind=kind,
+        part=part,
+        address=address,
+        elsewhere=elsewhere,
+        tls=tls,
+        admits=admits,
+        overhears=overhears,
         words=words,
-    )  # fmt: skip
+    )

@@ -91,11 +91,18 @@ class Gateway:
             self._under_way -= 1
         if _ROUTE.match(scope["path"]):
             self.outcomes[reply.outcome] += 1
-            self.ended.append({
-                "id": trace, "at": time.time(), "caller": caller, "request": f"{scope['method']} {scope['path']}"[:120],
-                "outcome": reply.outcome, "status": reply.status, "route": route,
-                "ms": round(1e3 * (time.monotonic() - began_s), 1),
-            })  # fmt: skip
+            self.ended.append(
+                {
+                    "id": trace,
+                    "at": time.time(),
+                    "caller": caller,
+                    "request": f"{scope['method']} {scope['path']}"[:120],
+                    "outcome": reply.outcome,
+                    "status": reply.status,
+                    "route": route,
+                    "ms": round(1e3 * (time.monotonic() - began_s), 1),
+                }
+            )
         device = next((name for name, end, _ in reversed(route) if end.startswith(reply.outcome)), "")
         head = _head(reply, scope["method"], trace, device)
         await send({"type": "http.response.start", "status": reply.status, "headers": head})
@@ -164,9 +171,14 @@ def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: l
     if cookies := [part.strip() for part in passed.pop("cookie", "").split(";") if part and not _CONSOLE.match(part)]:
         passed["cookie"] = "; ".join(cookies)
     call = Call(
-        function, scope["method"], unquote(found[1], "latin-1"), unquote(found[5] or "/", "latin-1"), query,
-        [*passed.items(), ("edgewater-caller", caller)], scheme=scope["scheme"],
-    )  # fmt: skip
+        function,
+        scope["method"],
+        unquote(found[1], "latin-1"),
+        unquote(found[5] or "/", "latin-1"),
+        query,
+        [*passed.items(), ("edgewater-caller", caller)],
+        scheme=scope["scheme"],
+    )
     if len(encode(call)) > HEAD_BYTES_MAX:
         raise _RefusedError(431, f"the request's head exceeds {HEAD_BYTES_MAX} bytes")
     return Wish(call, rule, time.monotonic() + timeout_s, device, site, key)
@@ -175,9 +187,10 @@ def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: l
 def _head(reply: Reply, method: str, trace: str, device: str) -> list[tuple[bytes, bytes]]:
     """The function's headers that HTTP allows, and ours."""
     head = [
-        (name, value) for name, value in remove_hop_headers(reply.headers)
+        (name, value)
+        for name, value in remove_hop_headers(reply.headers)
         if not _OWN.fullmatch(name) and not (name.lower() == "set-cookie" and _CONSOLE.match(value))
-    ]  # fmt: skip
+    ]
     # A page from one device must not call the others in its reader's name.
     head += [("Edgewater-Id", trace), ("Edgewater-Outcome", reply.outcome), ("Content-Security-Policy", "sandbox")]
     if device:
@@ -189,6 +202,7 @@ def _head(reply: Reply, method: str, trace: str, device: str) -> list[tuple[byte
     elif reply.status not in (204, 304):
         head.append(("Content-Length", str(len(reply.body))))
     return [
-        (name.encode(), value.encode("latin-1").strip()) for name, value in head
+        (name.encode(), value.encode("latin-1").strip())
+        for name, value in head
         if _NAME.fullmatch(name) and _VALUE.fullmatch(value)
-    ]  # fmt: skip
+    ]

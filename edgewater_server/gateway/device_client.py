@@ -53,11 +53,14 @@ class Devices:
         self._loop = asyncio.get_running_loop()
         self.brokers = [
             MqttConnection(
-                url, f"edgewater-gateway-{self._id}-{number}", [f"{call_messages.ANSWER}{self._id}/+"],
-                functools.partial(self._received, number), identity=identity,
+                url,
+                f"edgewater-gateway-{self._id}-{number}",
+                [f"{call_messages.ANSWER}{self._id}/+"],
+                functools.partial(self._received, number),
+                identity=identity,
             )
             for number, url in enumerate(urls)
-        ]  # fmt: skip
+        ]
         self.heard: dict[str, Heard] = {}
         self.offered: Callable[[str, Offer], None] = lambda _device, _offer: None
         self._watched = dict.fromkeys(self.brokers, (-1, False))
@@ -93,9 +96,12 @@ class Devices:
         # Earlier by what a `too-late` needs to get here.
         begin_by_s = deadline_s - min(0.5, (deadline_s - time.monotonic()) / 10)
         call = replace(
-            call, gateway=self._id, id=call.id[:32] + secrets.token_hex(8), session=heard.offer.session,
+            call,
+            gateway=self._id,
+            id=call.id[:32] + secrets.token_hex(8),
+            session=heard.offer.session,
             deadline_s=heard.offer.clock_s + begin_by_s - heard.at_s,
-        )  # fmt: skip
+        )
         self._replies[device, call.id] = self._loop.create_future()
         try:
             self._tell([self.brokers[heard.broker]], call_messages.CALL + device, call)

@@ -162,10 +162,13 @@ class Cluster:
         with (folder / "log" / "output.log").open("wb") as output:
             self._processes[number] = subprocess.Popen(
                 [*self._java_line(folder, self._training), "kafka.Kafka", str(folder / "server.properties")],
-                stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd=folder,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                cwd=folder,
                 # Safe here: nothing in this process holds a lock that the two calls in the child would need.
                 preexec_fn=_end_with_parent,  # noqa: PLW1509
-            )  # fmt: skip
+            )
 
     def kill_node(self, number: int) -> None:
         """kill -9 of one node."""
@@ -222,10 +225,18 @@ class Cluster:
     def _java_line(self, folder: Path, training: Path | None = None) -> list[str]:
         options = self._options if training is None else training_options(training)
         return [
-            self._java, *options, "-Xms64m", f"-Xmx{self._settings.heap_mib}m", "-XX:+UseSerialGC",
-            "-XX:+ExitOnOutOfMemoryError", "-Djava.awt.headless=true", f"-Dlog4j2.configurationFile={_LOGGING}",
-            f"-Dedgewater.kafka.log_dir={folder / 'log'}", "-cp", self._class_path,
-        ]  # fmt: skip
+            self._java,
+            *options,
+            "-Xms64m",
+            f"-Xmx{self._settings.heap_mib}m",
+            "-XX:+UseSerialGC",
+            "-XX:+ExitOnOutOfMemoryError",
+            "-Djava.awt.headless=true",
+            f"-Dlog4j2.configurationFile={_LOGGING}",
+            f"-Dedgewater.kafka.log_dir={folder / 'log'}",
+            "-cp",
+            self._class_path,
+        ]
 
     def _format(self, node: Node) -> None:
         """Write the properties, and format the directory unless that has happened."""
@@ -240,11 +251,22 @@ class Cluster:
         if (data_dir / "meta.properties").exists():
             return
         result = subprocess.run(
-            [*self._java_line(folder), "kafka.tools.StorageTool", "format",
-             # One word: an id may begin with a dash, which would be taken for an option.
-             f"--cluster-id={self.cluster_id}", "--config", str(folder / "server.properties"), "--ignore-formatted"],
-            stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False,
-        )  # fmt: skip
+            [
+                *self._java_line(folder),
+                "kafka.tools.StorageTool",
+                "format",
+                # One word: an id may begin with a dash, which would be taken for an option.
+                f"--cluster-id={self.cluster_id}",
+                "--config",
+                str(folder / "server.properties"),
+                "--ignore-formatted",
+            ],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
         if result.returncode != 0:
             raise StopError(f"Kafka could not format {data_dir}: {(result.stderr + result.stdout).strip()[-500:]}")
 

@@ -21,9 +21,15 @@ from pathlib import Path
 from edgewater.errors import RetryError, StopError
 
 __all__ = [
-    "KAFKA_VERSION", "cache_dir", "check_sums", "class_path", "fetch_jars", "java_command", "java_version_text",
+    "KAFKA_VERSION",
+    "cache_dir",
+    "check_sums",
+    "class_path",
+    "fetch_jars",
+    "java_command",
+    "java_version_text",
     "missing_parts",
-]  # fmt: skip
+]
 
 KAFKA_VERSION = "4.4.0"
 """The newest release on Maven Central when it was pinned; the pom names the same (a test compares them)."""
@@ -69,8 +75,13 @@ def java_version_text(java: str) -> str:
     environment = {name: value for name, value in os.environ.items() if name != "JDK_JAVA_OPTIONS"}
     result = subprocess.run(
         [java, "-version"],
-        env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, check=False,
-    )  # fmt: skip
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
     return result.stderr
 
 
@@ -139,10 +150,16 @@ def check_sums(folder: Path, sums: str) -> None:
 def _run_maven(folder: Path) -> None:
     """Copy the jars into `folder`/jars, with a local repository that goes away with `folder`."""
     command = [
-        "mvn", "--batch-mode", "--quiet", "--strict-checksums", "--file", str(_POM),
-        f"-Dmaven.repo.local={folder / 'repository'}", f"-DoutputDirectory={folder / 'jars'}",
+        "mvn",
+        "--batch-mode",
+        "--quiet",
+        "--strict-checksums",
+        "--file",
+        str(_POM),
+        f"-Dmaven.repo.local={folder / 'repository'}",
+        f"-DoutputDirectory={folder / 'jars'}",
         "dependency:copy-dependencies",
-    ]  # fmt: skip
+    ]
     try:
         result = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=FETCH_TIMEOUT_S, check=False

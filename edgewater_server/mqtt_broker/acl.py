@@ -35,8 +35,11 @@ ANSWERS_MAX = 20_000
 REMEMBERED_CHARACTERS_MAX = 200
 _SERVICES = ("bridge", "gateway", "operator", "worker")
 _ACCESS: dict[str, tuple[Action, ...]] = {
-    "read": ("read",), "write": ("publish to",), "readwrite": ("read", "publish to"), "deny": (),
-}  # fmt: skip
+    "read": ("read",),
+    "write": ("publish to",),
+    "readwrite": ("read", "publish to"),
+    "deny": (),
+}
 """Mosquitto's word -> what it allows."""
 _OURS = "edgewater/#"
 _FILTER = re.compile(r"(?:(?:[^+#/]*|\+)/)*(?:[^+#/]+|[+#])")

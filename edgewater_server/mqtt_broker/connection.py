@@ -232,9 +232,11 @@ class Connection(BrokerProtocolHandler):
                 raise DecodeError("the length of an MQTT packet has more than four bytes")
         if length > self._broker.settings.packet_bytes_max:
             raise LimitError(
-                "MQTT packet bytes", length, self._broker.settings.packet_bytes_max, "send smaller batches or raise"
-                " mqtt.packet_bytes_max"
-            )  # fmt: skip
+                "MQTT packet bytes",
+                length,
+                self._broker.settings.packet_bytes_max,
+                "send smaller batches or raise mqtt.packet_bytes_max",
+            )
         body = await self._stream.readexactly(length) if length else b""
         self.read_at, self.packet_began_at = self._loop_time(), math.inf
         kind = first >> 4

@@ -47,8 +47,11 @@ class Refusals:
         topic = topic[:TOPIC_CHARACTERS_MAX]
         before = self._last.pop(name, None)
         self._last[name] = {
-            "name": name, "count": 1 + (before["count"] if before else 0), "last": f"{action} {topic}", "at": time_s,
-        }  # fmt: skip
+            "name": name,
+            "count": 1 + (before["count"] if before else 0),
+            "last": f"{action} {topic}",
+            "at": time_s,
+        }
         if len(self._last) > NAMES_MAX:
             self._last.popitem(last=False)
         text = f"{quoted(name)} may not {action} {quoted(topic)}, {why}"

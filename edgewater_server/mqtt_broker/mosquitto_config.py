@@ -47,13 +47,17 @@ class MosquittoSettings:
         "", help="file of `edgewater enroll NAME --password`, for `edgewater mqtt acl` and `edgewater mqtt passwords`"
     )
     passwords_port: int = setting(
-        0, help="with identity and password_file: a further port with TLS, for devices with a password (0: none)",
-        minimum=0, maximum=65535,
-    )  # fmt: skip
+        0,
+        help="with identity and password_file: a further port with TLS, for devices with a password (0: none)",
+        minimum=0,
+        maximum=65535,
+    )
     plain_text_port: int = setting(
-        0, help="the same without TLS, where everybody on the network can read passwords and data (0: none)",
-        minimum=0, maximum=65535,
-    )  # fmt: skip
+        0,
+        help="the same without TLS, where everybody on the network can read passwords and data (0: none)",
+        minimum=0,
+        maximum=65535,
+    )
     allow_anonymous: bool = setting(True, help="accept clients without a name; only on a loopback address")
     password_file: str = setting("", help="names and passwords, of `edgewater mqtt passwords` or mosquitto_passwd")
     acl_file: str = setting(

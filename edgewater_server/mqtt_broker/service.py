@@ -64,9 +64,12 @@ async def _serve(run_dir: Path | None, settings: MqttSettings, access: Access) -
     status = StatusFile(run_dir, "mqtt")
     while not ending.is_set():
         status.write(
-            host=settings.host, port=broker.port, local_port=settings.local_port, **broker.counters(),
+            host=settings.host,
+            port=broker.port,
+            local_port=settings.local_port,
+            **broker.counters(),
             **broker.refusals.fields(),
-        )  # fmt: skip
+        )
         try:
             async with asyncio.timeout(_STATUS_INTERVAL_S):
                 await ending.wait()

@@ -26,16 +26,21 @@ class MqttSettings:
         "", help="folder with the broker's key and certificates: TLS, for clients with a certificate, ruled by its name"
     )
     local_port: int = setting(
-        0, help="with identity: a second port, in plain text and without rules, at 127.0.0.1 only (0: none)",
-        minimum=0, maximum=65535,
-    )  # fmt: skip
+        0,
+        help="with identity: a second port, in plain text and without rules, at 127.0.0.1 only (0: none)",
+        minimum=0,
+        maximum=65535,
+    )
     passwords: str = setting(
         "", help="with identity: file of `edgewater enroll NAME --password`, for small devices without a certificate"
     )
     plain_text_port: int = setting(
-        0, help="with passwords: a further port without TLS, where everybody on the local network can read passwords "
-        "and data (0: none)", minimum=0, maximum=65535,
-    )  # fmt: skip
+        0,
+        help="with passwords: a further port without TLS, where everybody on the local network can read passwords "
+        "and data (0: none)",
+        minimum=0,
+        maximum=65535,
+    )
     grants: str = setting("", help="with identity: further rules, as in '%u read plant/%u/set; x write y/#'")
     connections_max: int = setting(10_000, help="connections at once; more are closed", minimum=1, maximum=60_000)
     packet_bytes_max: int = setting(

@@ -157,8 +157,12 @@ class _Arrival(asyncio.Protocol):
         # Who just goes away, or says nothing, is no failure.
         with contextlib.suppress(OSError):
             secure = await loop.start_tls(
-                plain, protocol, self._context, server_side=True,
-                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S, ssl_shutdown_timeout=CLOSE_TIMEOUT_S,
-            )  # fmt: skip
+                plain,
+                protocol,
+                self._context,
+                server_side=True,
+                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
+                ssl_shutdown_timeout=CLOSE_TIMEOUT_S,
+            )
             if secure is not None and not self._over:
                 protocol.connection_made(secure)

@@ -82,10 +82,14 @@ class _Check:
         write_copies(folder, version)
         with self._output.open("wb") as output:
             self._process = subprocess.Popen(
-                file.check_command(), env={**os.environ, last_good_files.VARIABLE: str(folder)},
-                stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=output, start_new_session=True,
+                file.check_command(),
+                env={**os.environ, last_good_files.VARIABLE: str(folder)},
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=output,
+                start_new_session=True,
                 preexec_fn=ends_with_us(),  # noqa: PLW1509 - `up` has no threads
-            )  # fmt: skip
+            )
 
     def error(self, now_s: float) -> str | None:
         """Return why the version does not load, an empty string if it loads, or None while the check runs."""

@@ -35,9 +35,15 @@ def start_gateway(stack: Stack, addresses: Addresses, kept: Mapping[str, int]) -
         name: value for name, value in preferred.items() if not configuration.says("gateway", name)
     }
     command = edgewater_command(
-        "gateway", "--port", str(port), "--name", "gateway", "--run-dir", stack.supervisor.run_dir,
+        "gateway",
+        "--port",
+        str(port),
+        "--name",
+        "gateway",
+        "--run-dir",
+        stack.supervisor.run_dir,
         *configuration.options("gateway"),
-    )  # fmt: skip
+    )
     # All settings go into the environment: broker URLs can contain passwords, and a restarted gateway must take only
     # its [[calls]] rules from a file that was saved in the meantime.
     environment = as_environment("gateway", values)

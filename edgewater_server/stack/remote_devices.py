@@ -71,9 +71,12 @@ class Door:
     def choose(self, wanted: int | None, kept: Mapping[str, int]) -> tuple[int, int]:
         """(port of the broker for other machines, 0: any; its port for programs of this one)."""
         port = choose_port(
-            "mqtt", wanted=wanted, kept=kept.get("mqtts"), usual=MQTTS_PORT,
+            "mqtt",
+            wanted=wanted,
+            kept=kept.get("mqtts"),
+            usual=MQTTS_PORT,
             taken=lambda port: port_taken(self._host, port),
-        )  # fmt: skip
+        )
         local = kept.get("mqtt", MQTT_PORT)
         if local in (port, self._plain_text_port) or port_taken(_ANYWHERE, local):
             local = any_free_ports(_ANYWHERE, 1)
@@ -107,9 +110,18 @@ class Door:
         port = self._ca_port(kept)
         self._ports = {"mqtts": mqtt_port, "ca": port}
         command = edgewater_command(
-            "ca", "serve", "--dir", self._ca, "--host", self._host, "--port", str(port), "--run-dir",
-            stack.supervisor.run_dir, *self._configuration.options("ca", {"url": self._url()}),
-        )  # fmt: skip
+            "ca",
+            "serve",
+            "--dir",
+            self._ca,
+            "--host",
+            self._host,
+            "--port",
+            str(port),
+            "--run-dir",
+            stack.supervisor.run_dir,
+            *self._configuration.options("ca", {"url": self._url()}),
+        )
         stack.supervisor.start(Service("ca", command))
         stack.supervisor.wait_ready("ca", START_TIMEOUT_S)
         return self._ports

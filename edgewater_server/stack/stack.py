@@ -120,13 +120,28 @@ class Stack:
         """
         supervisor = self.supervisor
         self._start(
-            "mqtt", "mqtt", "run", "--host", host, "--port", str(mqtt_port), "--local-port", str(mqtt_local_port),
-            *mqtt_options, *self.configuration.options("mqtt"), group="services",
-        )  # fmt: skip
+            "mqtt",
+            "mqtt",
+            "run",
+            "--host",
+            host,
+            "--port",
+            str(mqtt_port),
+            "--local-port",
+            str(mqtt_local_port),
+            *mqtt_options,
+            *self.configuration.options("mqtt"),
+            group="services",
+        )
         self._start(
-            "log", "log", "run", "--port", str(log_port),
-            *self.configuration.options("log", {"host": _LOOPBACK, "dir": self.directory / "log"}), group="services",
-        )  # fmt: skip
+            "log",
+            "log",
+            "run",
+            "--port",
+            str(log_port),
+            *self.configuration.options("log", {"host": _LOOPBACK, "dir": self.directory / "log"}),
+            group="services",
+        )
         mqtt = supervisor.wait_ready("mqtt", START_TIMEOUT_S)
         log = supervisor.wait_ready("log", START_TIMEOUT_S)
         mqtt_url = str(MqttAddress(client_host(mqtt["host"]), mqtt["port"]))
@@ -138,10 +153,16 @@ class Stack:
         self._pin_port("log", log["port"])
         self.addresses = Addresses(mqtt_url, mqtt["port"], bootstrap, self.lake)
         self._start(
-            "bridge", "bridge", "run", "--name", "bridge", "--bootstrap-servers", bootstrap,
+            "bridge",
+            "bridge",
+            "run",
+            "--name",
+            "bridge",
+            "--bootstrap-servers",
+            bootstrap,
             *self.configuration.options("bridge", {"partitions": self._partitions}),
             environment=as_environment("bridge", {"mqtt": ",".join([mqtt_url, *self.configuration.further_brokers])}),
-        )  # fmt: skip
+        )
         self._start_worker("worker", ())
         supervisor.wait_ready("bridge", START_TIMEOUT_S, lambda status: status.get("ready"))
         if await_worker:
@@ -163,10 +184,20 @@ class Stack:
         addresses = self._started()
         preferred = {"commit_interval_s": self._commit_interval_s, "session_timeout_s": 3}
         self._start(
-            name, "worker", "run", *arguments, "--bootstrap-servers", addresses.bootstrap_servers,
-            "--lake", self.lake, "--name", name, *self.configuration.options("worker", preferred),
-            group="workers", first_tries=first_tries,
-        )  # fmt: skip
+            name,
+            "worker",
+            "run",
+            *arguments,
+            "--bootstrap-servers",
+            addresses.bootstrap_servers,
+            "--lake",
+            self.lake,
+            "--name",
+            name,
+            *self.configuration.options("worker", preferred),
+            group="workers",
+            first_tries=first_tries,
+        )
 
     def _started(self) -> Addresses:
         assert self.addresses is not None, "start the stack first"
@@ -188,9 +219,17 @@ class Stack:
         addresses = self._started()
         broker = [] if self.configuration.own_broker else ["--mqtt", addresses.mqtt_url]
         self._start(
-            name, "mapping", "run", "--name", name, "--bootstrap-servers", addresses.bootstrap_servers, *broker,
-            *self.configuration.options("mapping"), first_tries=1,
-        )  # fmt: skip
+            name,
+            "mapping",
+            "run",
+            "--name",
+            name,
+            "--bootstrap-servers",
+            addresses.bootstrap_servers,
+            *broker,
+            *self.configuration.options("mapping"),
+            first_tries=1,
+        )
 
     def start_alarms(self, name: str) -> None:
         """Start the process that judges by the alarms of the configuration, and tells who is to know."""
@@ -210,15 +249,23 @@ class Stack:
         addresses = self._started()
         name = f"agent-{device}"
         preferred: dict[str, str | float | Path] = {
-            "mqtt": addresses.mqtt_url, "dir": self.agent_directory(device), "drain_timeout_s": drain_timeout_s
-        }  # fmt: skip
+            "mqtt": addresses.mqtt_url,
+            "dir": self.agent_directory(device),
+            "drain_timeout_s": drain_timeout_s,
+        }
         if self.configuration.sends_elsewhere:
             del preferred["mqtt"]
         drain_timeout_s = float(self.configuration.value("agent", "drain_timeout_s") or drain_timeout_s)
         command = edgewater_command(
-            "agent", "run", *arguments, "--device", device, "--run-dir", self.supervisor.run_dir,
+            "agent",
+            "run",
+            *arguments,
+            "--device",
+            device,
+            "--run-dir",
+            self.supervisor.run_dir,
             *self.configuration.options("agent", preferred),
-        )  # fmt: skip
+        )
         self.supervisor.start(Service(name, command, end_timeout_s=drain_timeout_s + 10, first_tries=first_tries))
         self.supervisor.wait_ready(name, START_TIMEOUT_S)
         return name

@@ -130,13 +130,19 @@ class Up:
                 self._write_status()
                 self._say(
                     greeting(
-                        self.options.directory, addresses, self._configuration, seconds=time.monotonic() - started_at_s,
-                        mqtt_host=self._host, http_urls=self._http_urls(), with_agent=bool(self._agent),
-                        taken=self._taken, join="" if self._door is None else self._door.line(),
+                        self.options.directory,
+                        addresses,
+                        self._configuration,
+                        seconds=time.monotonic() - started_at_s,
+                        mqtt_host=self._host,
+                        http_urls=self._http_urls(),
+                        with_agent=bool(self._agent),
+                        taken=self._taken,
+                        join="" if self._door is None else self._door.line(),
                         console=console_line(self._console_port, self.options.directory, self._host),
                         gateway=self._gateway,
                     )
-                )  # fmt: skip
+                )
                 try:
                     self._watch()
                 except KeyboardInterrupt:
@@ -193,9 +199,13 @@ class Up:
             port, local_port = self._door.choose(wanted, kept)
         self._console_port = start_console(stack, kept, self._host)
         addresses = stack.start(
-            host=self._host, mqtt_port=port, mqtt_local_port=local_port, log_port=log_port,
-            mqtt_options=() if self._door is None else self._door.broker_options(), await_worker=False,
-        )  # fmt: skip
+            host=self._host,
+            mqtt_port=port,
+            mqtt_local_port=local_port,
+            log_port=log_port,
+            mqtt_options=() if self._door is None else self._door.broker_options(),
+            await_worker=False,
+        )
         self._ports = {
             **kept,
             "mqtt": addresses.mqtt_port if self._door is None else local_port,
@@ -253,9 +263,12 @@ class Up:
         """The port for `what`, 0 for any free one."""
         host = self._http_host if what == "http" else self._host
         found = choose_port(
-            what, wanted=wanted, kept=kept.get(what), usual=_USUAL_PORTS[what],
+            what,
+            wanted=wanted,
+            kept=kept.get(what),
+            usual=_USUAL_PORTS[what],
             taken=lambda port: port_taken(host, port),
-        )  # fmt: skip
+        )
         if found is None and wanted is None:
             usual = _USUAL_PORTS[what]
             self._taken[what] = f"port {usual} is {port_taken(host, usual) or 'free again'}"

@@ -57,12 +57,14 @@ def _quorum(quorum: Quorum) -> dict[str, Any]:
         "high_watermark": quorum.high_watermark,
         "voters": [
             {
-                "id": voter.id, "lag": voter.lag, "fetched_at": voter.fetched_at_s,
+                "id": voter.id,
+                "lag": voter.lag,
+                "fetched_at": voter.fetched_at_s,
                 "caught_up_at": voter.caught_up_at_s,
             }
             for voter in quorum.voters
         ],
-    }  # fmt: skip
+    }
 
 
 def _topics(partitions: Sequence[PartitionState]) -> list[dict[str, Any]]:
@@ -82,13 +84,15 @@ def _topics(partitions: Sequence[PartitionState]) -> list[dict[str, Any]]:
                 "offline": [s.partition for s in states if s.leader < 0],
                 "states": [
                     {
-                        "partition": s.partition, "leader": s.leader, "replicas": list(s.replicas),
+                        "partition": s.partition,
+                        "leader": s.leader,
+                        "replicas": list(s.replicas),
                         "in_sync": list(s.in_sync),
                     }
                     for s in states
                 ],
             }
-        )  # fmt: skip
+        )
     return found
 
 
@@ -143,9 +147,10 @@ def _quorum_problems(nodes: Sequence[Node], quorum: Quorum | None, now_s: float)
     if quorum.leader < 0:
         found.append("the quorum has no leader: start nodes until a majority of voters runs")
     late = [
-        voter.id for voter in quorum.voters
+        voter.id
+        for voter in quorum.voters
         if voter.id != quorum.leader and (voter.fetched_at_s is None or now_s - voter.fetched_at_s > VOTER_LATE_S)
-    ]  # fmt: skip
+    ]
     if late:
         left = len(quorum.voters) - len(late)
         majority = len(quorum.voters) // 2 + 1

@@ -44,9 +44,12 @@ class _View:
         self.lines += ["", self._painted(title, _BOLD)]
         cells = [list(names), *([escaped(str(cell)) for cell in row] for row in rows)]
         text = table_lines(
-            cells, [letter == "r" for letter in right], width=self._width, whole=[letter == "r" for letter in right],
+            cells,
+            [letter == "r" for letter in right],
+            width=self._width,
+            whole=[letter == "r" for letter in right],
             cell_width_max=CELL_CHARACTERS_MAX,
-        )  # fmt: skip
+        )
         self.lines += [f"  {line}" for line in text.lines]
 
     def head(self, document: Mapping[str, Any]) -> None:
@@ -73,8 +76,10 @@ class _View:
         ]
         self._table(
             f"quorum: leader {leader}, epoch {quorum['epoch']}, {quorum['high_watermark']:,} records of metadata",
-            ("voter", "role", "lag", "caught up", "fetched"), rows, "rlrrr",
-        )  # fmt: skip
+            ("voter", "role", "lag", "caught up", "fetched"),
+            rows,
+            "rlrrr",
+        )
 
     def topics(self, topics: Sequence[Mapping[str, Any]]) -> None:
         if not topics:
@@ -82,28 +87,44 @@ class _View:
             return
         rows = [
             (
-                topic["topic"], topic["partitions"], topic["replicas"], topic["in_sync_min"],
+                topic["topic"],
+                topic["partitions"],
+                topic["replicas"],
+                topic["in_sync_min"],
                 " ".join(f"{'none' if node == '-1' else node}:{count}" for node, count in topic["leaders"].items()),
-                len(topic["under_replicated"]), len(topic["unwritable"]), len(topic["offline"]),
+                len(topic["under_replicated"]),
+                len(topic["unwritable"]),
+                len(topic["offline"]),
             )
             for topic in topics
-        ]  # fmt: skip
+        ]
         self._table(
             "topics",
-            ("topic", "partitions", "replicas", "in sync, at least", "leaders node:count", "under-replicated",
-             "no writes", "no leader"),
-            rows, "lrrrlrrr",
-        )  # fmt: skip
+            (
+                "topic",
+                "partitions",
+                "replicas",
+                "in sync, at least",
+                "leaders node:count",
+                "under-replicated",
+                "no writes",
+                "no leader",
+            ),
+            rows,
+            "lrrrlrrr",
+        )
 
     def partitions(self, topics: Sequence[Mapping[str, Any]]) -> None:
         rows = [
             (
-                f"{topic['topic']}/{state['partition']}", "none" if state["leader"] < 0 else state["leader"],
-                " ".join(map(str, state["replicas"])), " ".join(map(str, state["in_sync"])),
+                f"{topic['topic']}/{state['partition']}",
+                "none" if state["leader"] < 0 else state["leader"],
+                " ".join(map(str, state["replicas"])),
+                " ".join(map(str, state["in_sync"])),
             )
             for topic in topics
             for state in topic["states"]
-        ]  # fmt: skip
+        ]
         self._table("partitions", ("partition", "leader", "replicas", "in sync"), rows, "lrll")
 
     def shards(self, table: Mapping[str, Any] | None) -> None:

@@ -45,8 +45,12 @@ class Trouble:
 def troubles_of(document: Mapping[str, Any]) -> list[Trouble]:
     """Those of parts that work only partly, functions, jobs, brokers and devices, in this order."""
     return [
-        *_parts(document), *_functions(document), *_jobs(document), *_brokers(document), *_devices(document),
-    ]  # fmt: skip
+        *_parts(document),
+        *_functions(document),
+        *_jobs(document),
+        *_brokers(document),
+        *_devices(document),
+    ]
 
 
 def _parts(document: Mapping[str, Any]) -> Iterator[Trouble]:
@@ -77,10 +81,12 @@ def _jobs(document: Mapping[str, Any]) -> Iterator[Trouble]:
     for worker in document["workers"]:
         for one in worker["failing"]:
             yield Trouble(
-                worker["name"], f"step {one['step']} of job {worker['job']}", f"fails: {one['last_error']}",
+                worker["name"],
+                f"step {one['step']} of job {worker['job']}",
+                f"fails: {one['last_error']}",
                 f"{one['batches']:,} batch{'es' * (one['batches'] != 1)} in dead_letters" if one["batches"] else "",
                 at_once=True,
-            )  # fmt: skip
+            )
 
 
 def _brokers(document: Mapping[str, Any]) -> Iterator[Trouble]:
@@ -106,6 +112,8 @@ def _devices(document: Mapping[str, Any]) -> Iterator[Trouble]:
     more = max(len(found), devices["silent"]) - NAMED_MAX
     if found and more > 0:
         yield Trouble(
-            found[0].part, f"{more:,} more device{'s' * (more != 1)}",
-            "are silent or have a problem: edgewater devices", mild=True,
-        )  # fmt: skip
+            found[0].part,
+            f"{more:,} more device{'s' * (more != 1)}",
+            "are silent or have a problem: edgewater devices",
+            mild=True,
+        )

@@ -123,17 +123,29 @@ class View:
         document = self.document
         if document["bridges"]:
             rows = [
-                [escaped(one["name"]), _rate(one["rows_per_s"]), _count(one["rows"]), size(one["in_flight_bytes"]),
-                 _count(one["duplicates"]), _count(one["dead_letters"])]
+                [
+                    escaped(one["name"]),
+                    _rate(one["rows_per_s"]),
+                    _count(one["rows"]),
+                    size(one["in_flight_bytes"]),
+                    _count(one["duplicates"]),
+                    _count(one["dead_letters"]),
+                ]
                 for one in document["bridges"]
-            ]  # fmt: skip
+            ]
             self._table(["INTO THE LOG", "ROWS/S", "ROWS", "UNDER WAY", "DUPLICATES", "DEAD LETTERS"], rows, "lrrrrr")
         if document["workers"]:
             rows = [
-                [escaped(one["name"]), _rate(one["rows_per_s"]), _count(one["rows"]), _lag(one),
-                 _freshness(one), _count(one["dead_letters"])]
+                [
+                    escaped(one["name"]),
+                    _rate(one["rows_per_s"]),
+                    _count(one["rows"]),
+                    _lag(one),
+                    _freshness(one),
+                    _count(one["dead_letters"]),
+                ]
                 for one in document["workers"]
-            ]  # fmt: skip
+            ]
             self._table(
                 ["INTO THE LAKE", "ROWS/S", "ROWS", "LAG", "FRESHNESS P50/P99", "DEAD LETTERS"],
                 rows,

@@ -38,17 +38,27 @@ def collect_warnings(now: Observed) -> list[dict[str, str]]:
             warnings.setdefault(
                 (warning.setting, warning.kind, warning.name),
                 {
-                    "part": part, "setting": warning.setting, "kind": warning.kind, "name": warning.name,
-                    "nearest": warning.nearest, "job": warning.job, "text": str(warning),
+                    "part": part,
+                    "setting": warning.setting,
+                    "kind": warning.kind,
+                    "name": warning.name,
+                    "nearest": warning.nearest,
+                    "job": warning.job,
+                    "text": str(warning),
                 },
-            )  # fmt: skip
+            )
     saved_files = [
         {
-            "part": "up", "setting": "", "kind": _SAVED_FILE, "name": as_text(entry.get("path")), "nearest": "",
-            "job": "", "text": as_text(entry.get("warning")),
+            "part": "up",
+            "setting": "",
+            "kind": _SAVED_FILE,
+            "name": as_text(entry.get("path")),
+            "nearest": "",
+            "job": "",
+            "text": as_text(entry.get("warning")),
         }
         for entry in as_mappings(files.get("up", {}).get("saved_files"))
-    ]  # fmt: skip
+    ]
     return [*saved_files, *warnings.values()]
 
 

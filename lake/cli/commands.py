@@ -35,25 +35,34 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     add_query_command(commands)
     add_json_option(
         add_command(
-            commands, "tables", _tables, "list the tables with their rows, files and versions",
+            commands,
+            "tables",
+            _tables,
+            "list the tables with their rows, files and versions",
             "  edgewater lake tables\n  edgewater lake tables --dir /data/edgewater/lake --json\n",
             "Rows of a table of partial aggregates are its partial rows; a query folds them.",
         )
-    )  # fmt: skip
+    )
     schema = add_command(
-        commands, "schema", _schema, "list the columns of a table with their types and what they mean",
+        commands,
+        "schema",
+        _schema,
+        "list the columns of a table with their types and what they mean",
         "  edgewater lake schema readings\n  edgewater lake schema readings_1m --json\n",
         "For a table of partial aggregates, `fold` says how a query makes one row of the partial rows of a group.",
-    )  # fmt: skip
+    )
     schema.add_argument("table", metavar="TABLE", help="the name of a table, see `edgewater lake tables`")
     add_json_option(schema)
     add_load_command(commands)
     add_status_command(commands)
     add_maintain_command(commands)
     log = add_command(
-        commands, "log", _log, "show the transactions and the other records that are still in the log",
+        commands,
+        "log",
+        _log,
+        "show the transactions and the other records that are still in the log",
         "  edgewater lake log --limit 20\n",
-    )  # fmt: skip
+    )
     log.add_argument(
         "--limit", type=int, default=RECORDS_SHOWN_MAX, metavar="N", help="the last N records; default: %(default)s"
     )

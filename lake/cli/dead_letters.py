@@ -39,21 +39,27 @@ def add_dead_letter_commands(parser: argparse.ArgumentParser) -> argparse._SubPa
     """Add `list` and `show` below `edgewater dead-letters`; others may be added to what is returned."""
     commands = parser.add_subparsers(metavar="COMMAND", required=True)
     found = add_command(
-        commands, "list", _list, "list what could not land, newest first",
+        commands,
+        "list",
+        _list,
+        "list what could not land, newest first",
         "  edgewater dead-letters list\n"
         "  edgewater dead-letters list --device pi4 --since 1h\n"
         "  edgewater dead-letters list --job alerts --since 2026-01-01T00:00Z --json\n",
         _IDS,
-    )  # fmt: skip
+    )
     add_choice(found)
     add_limit(found, LIMIT)
     add_json_option(found)
     show = add_command(
-        commands, "show", _show, "show all of one: where it was, the whole reason, the payload",
+        commands,
+        "show",
+        _show,
+        "show all of one: where it was, the whole reason, the payload",
         "  edgewater dead-letters show edgewater.batches/0/1234\n"
         "  edgewater dead-letters show edgewater.batches/0/1234 --raw > payload\n",
         _IDS,
-    )  # fmt: skip
+    )
     show.add_argument("id", metavar="ID", help="from `edgewater dead-letters list`")
     shape = show.add_mutually_exclusive_group()
     shape.add_argument(

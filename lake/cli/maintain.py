@@ -30,9 +30,13 @@ so are files of transactions that were never decided."""
 def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add `maintain`, which `upkeep` is another name of."""
     parser = add_command(
-        commands, "maintain", _maintain, "merge small files, take out old rows, delete what nothing needs",
-        "  edgewater lake maintain --once\n  edgewater lake maintain --retention readings=30d,readings_1m=2y\n", _MORE,
-    )  # fmt: skip
+        commands,
+        "maintain",
+        _maintain,
+        "merge small files, take out old rows, delete what nothing needs",
+        "  edgewater lake maintain --once\n  edgewater lake maintain --retention readings=30d,readings_1m=2y\n",
+        _MORE,
+    )
     commands.choices["upkeep"] = parser
     parser.add_argument("--once", action="store_true", help="do what there is to do at once, then end")
     parser.add_argument(

@@ -84,10 +84,11 @@ def set_up(
     parser.epilog = f"examples:\n{examples}\n{EXIT_STATUSES}"
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.add_argument(
-        "--dir", metavar="DIR",
+        "--dir",
+        metavar="DIR",
         help="the lake, or the directory of `edgewater up` that has it, or s3://bucket/prefix; default: "
         f"{DIRECTORY}, else the worker's lake by EDGEWATER_WORKER__LAKE",
-    )  # fmt: skip
+    )
     parser.set_defaults(run=guarded)
 
 

@@ -35,10 +35,13 @@ Records = list[tuple["Record", str | None]]
 def add_show_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add `show`."""
     parser = add_command(
-        commands, "show", _show, "show one transaction: its files and rows, its partitions, when it became visible",
+        commands,
+        "show",
+        _show,
+        "show one transaction: its files and rows, its partitions, when it became visible",
         "  edgewater lake show 17\n  edgewater lake show 17 --json\n",
         "`edgewater lake log` lists the transactions that are still in the log.",
-    )  # fmt: skip
+    )
     parser.add_argument("number", type=int, metavar="N", help="the number of a transaction")
     add_json_option(parser)
 

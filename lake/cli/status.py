@@ -35,9 +35,13 @@ def add_status_command(commands: argparse._SubParsersAction[argparse.ArgumentPar
         "  edgewater lake status\n  edgewater lake status --device pi4\n  edgewater lake status --json | jq .devices\n"
     )
     parser = add_command(
-        commands, "status", _status, "say until when data is complete for each device, and what is missing",
-        examples, _MORE,
-    )  # fmt: skip
+        commands,
+        "status",
+        _status,
+        "say until when data is complete for each device, and what is missing",
+        examples,
+        _MORE,
+    )
     parser.add_argument("--device", metavar="NAME", help="only this device")
     parser.add_argument("--json", action="store_true", help="for programs: one JSON object, epochs and gaps included")
 
@@ -63,7 +67,7 @@ def _status(arguments: argparse.Namespace) -> None:
             "dead letters": each.dead_letters,
         }
         for each in devices
-    ]  # fmt: skip
+    ]
     print_table(rows, "no device has landed anything yet", whole=("device", "complete until", "received"))
     if gaps:
         print("\ngaps, newest first:")

@@ -79,8 +79,9 @@ def devices_schema(labels: Iterable[str] = ()) -> pa.Schema:
 
 def limits_schema() -> pa.Schema:
     """Of `edgewater_limits`; numbers are texts, so that an empty one clears."""
-    return pa.schema([_column("device", pa.string(), "key"), _column("reading", pa.string(), "key"), _CHANGED,
-                      *_last(OF_READING)])  # fmt: skip
+    return pa.schema(
+        [_column("device", pa.string(), "key"), _column("reading", pa.string(), "key"), _CHANGED, *_last(OF_READING)]
+    )
 
 
 @dataclass(slots=True)

@@ -120,9 +120,14 @@ class _Catalog:
         reason = self._explain_unsuitable(reference)
         nearest, examples = ("", "") if reason else _suggest(reference.name, names)
         return UnmatchedName(
-            cut(reference.setting, _CHARACTERS_MAX), noun, reference.name[:_CHARACTERS_MAX],
-            reason or self._explain_missing(kind), nearest, examples, reference.job,
-        )  # fmt: skip
+            cut(reference.setting, _CHARACTERS_MAX),
+            noun,
+            reference.name[:_CHARACTERS_MAX],
+            reason or self._explain_missing(kind),
+            nearest,
+            examples,
+            reference.job,
+        )
 
     def _explain_missing(self, kind: Kind) -> str:
         if kind in (Kind.TABLE, Kind.EXPIRING_TABLE):

@@ -223,10 +223,12 @@ def _whole(answer: Answer, limits: Limits) -> pa.Table:
         size += batch.nbytes
         if size > limits.result_bytes:
             raise LimitError(
-                "the answer's size in bytes", size, limits.result_bytes,
+                "the answer's size in bytes",
+                size,
+                limits.result_bytes,
                 "select fewer columns or rows, aggregate, or have it written as it comes: "
                 "edgewater lake query --format parquet --output FILE",
-            )  # fmt: skip
+            )
     return pa.Table.from_batches(batches, answer.schema)
 
 

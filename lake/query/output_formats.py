@@ -121,9 +121,13 @@ def interval_text(months: int, days: int, nanoseconds: int) -> str:
         return f"{sign}{seconds:.3g} s"
     whole = round(seconds)
     counts = {
-        "y": months // 12, "mon": months % 12, "d": whole // 86_400, "h": whole // 3600 % 24, "min": whole // 60 % 60,
+        "y": months // 12,
+        "mon": months % 12,
+        "d": whole // 86_400,
+        "h": whole // 3600 % 24,
+        "min": whole // 60 % 60,
         "s": whole % 60,
-    }  # fmt: skip
+    }
     units = list(counts)
     first = next((unit for unit in units if counts[unit]), "s")
     shown = units[units.index(first) :][:2]

@@ -66,10 +66,26 @@ MACROS = (
 )
 _WINDOWS = re.compile(r"\b(hop|session|approx_percentile|mean_of)\s*\(", re.IGNORECASE)
 _EACH_TIME = {
-    "now", "random", "uuid", "gen_random_uuid", "uuidv4", "uuidv7", "today", "current_timestamp", "current_date",
-    "current_time", "localtime", "localtimestamp", "get_current_timestamp", "get_current_time", "transaction_timestamp",
-    "mean_of", "setseed", "nextval", "currval",
-}  # fmt: skip
+    "now",
+    "random",
+    "uuid",
+    "gen_random_uuid",
+    "uuidv4",
+    "uuidv7",
+    "today",
+    "current_timestamp",
+    "current_date",
+    "current_time",
+    "localtime",
+    "localtimestamp",
+    "get_current_timestamp",
+    "get_current_time",
+    "transaction_timestamp",
+    "mean_of",
+    "setseed",
+    "nextval",
+    "currval",
+}
 _CLOCKS = {"current_timestamp", "current_date", "current_time", "localtime", "localtimestamp"}
 """Functions without brackets, where no column has the name."""
 

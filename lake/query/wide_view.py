@@ -40,9 +40,11 @@ def wide_columns(numbers: Sequence[str], texts: Sequence[str]) -> list[WideColum
     readings += [WideColumn(f"{name}_text" if name in both else name, name, True) for name in texts]
     if len(readings) > NAMES_MAX:
         raise LimitError(
-            "readings' names, for the columns of wide,", len(readings), NAMES_MAX,
+            "readings' names, for the columns of wide,",
+            len(readings),
+            NAMES_MAX,
             "name those you want: SELECT ts, name, value FROM readings WHERE name IN ('...', '...')",
-        )  # fmt: skip
+        )
     taken, found = {"device", "ts"}, []
     all_names = {column.name.lower() for column in readings}
     for column in sorted(readings):

@@ -24,9 +24,16 @@ _MESSAGE = re.compile(r"<Message>([^<]{1,200})")
 _DEBUG = re.compile(r"\s*Debug source:.*", re.DOTALL)
 
 _KEYS = (
-    "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "TokenRefreshRequired",
-    "INVALID_ACCESS_KEY_ID", "SIGNATURE_DOES_NOT_MATCH", "AuthFailure", "UnrecognizedClient",
-)  # fmt: skip
+    "InvalidAccessKeyId",
+    "SignatureDoesNotMatch",
+    "ExpiredToken",
+    "InvalidToken",
+    "TokenRefreshRequired",
+    "INVALID_ACCESS_KEY_ID",
+    "SIGNATURE_DOES_NOT_MATCH",
+    "AuthFailure",
+    "UnrecognizedClient",
+)
 _DENIED = ("AccessDenied", "ACCESS_DENIED", "AllAccessDisabled", "AccountProblem", "403 Forbidden")
 _REGION = ("PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraint", "configured region")
 _CLOCK = ("RequestTimeTooSkewed",)

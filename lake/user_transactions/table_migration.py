@@ -139,9 +139,11 @@ class Widened(Prepared):
             return None
         if len(live.paths) > FILES_MAX:
             raise LimitError(
-                f"files of table {name}, which are written anew,", len(live.paths), FILES_MAX,
+                f"files of table {name}, which are written anew,",
+                len(live.paths),
+                FILES_MAX,
                 "let `edgewater lake maintain --once` merge them first",
-            )  # fmt: skip
+            )
         table.parts = [part for part in table.parts if all(source.path in live.paths for source in part.sources)]
         done = gone.union(source.path for part in table.parts for source in part.sources)
         for sources in _groups(self._sources(name, table, live, live.paths - done)):

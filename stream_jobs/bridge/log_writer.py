@@ -126,9 +126,13 @@ class BridgeLog:
         """Start an append; what becomes of it comes through the window, also when it cannot even start."""
         producer, in_use = self._connections.producer, self._connections.in_use or (0, 0)
         done = self._window.started(
-            topic, partition, ticket, len(value), zlib.crc32(value),
+            topic,
+            partition,
+            ticket,
+            len(value),
+            zlib.crc32(value),
             lambda: (in_use[0], 0 if producer is None else producer.connections),
-        )  # fmt: skip
+        )
         if producer is None:
             done(-1, -1, RetryError("the log is not connected"))
             return
@@ -232,8 +236,11 @@ class BridgeLog:
         checkpoints.taken_up(found, now_s)
         _log.info(
             "partition %d taken up at offset %d: %d records after the checkpoint, %.2f s",
-            part.number, found.dedup.next_offset, found.records_read, now_s - started_s,
-        )  # fmt: skip
+            part.number,
+            found.dedup.next_offset,
+            found.records_read,
+            now_s - started_s,
+        )
 
     # Answers
 

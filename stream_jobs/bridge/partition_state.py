@@ -151,9 +151,12 @@ class PartitionBridge:
         if not held.maker:
             return Held.ANSWER
         message = encode_skip(
-            device=device, epoch=held.epoch, seq_first=self.acknowledged(*key) + 1, seq_last=held.first_seq - 1,
+            device=device,
+            epoch=held.epoch,
+            seq_first=self.acknowledged(*key) + 1,
+            seq_last=held.first_seq - 1,
             reason=Reason.LOST,
-        )  # fmt: skip
+        )
         return Lost(self._take(message_header(message), key, held.first_seq - 1), message)
 
     # From the log

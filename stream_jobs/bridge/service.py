@@ -82,9 +82,16 @@ class BridgeService:
         self._invitations = Invitations()
         self._devices = Devices(settings.devices_max)
         self.receive = Receiving(
-            self._bridge_log, self._window, self._answers, self._hellos, self._devices, self._tally, self._clock,
-            shards=lambda: self._serving.shards, source=lambda: self._mqtt.source,
-        ).receive  # fmt: skip
+            self._bridge_log,
+            self._window,
+            self._answers,
+            self._hellos,
+            self._devices,
+            self._tally,
+            self._clock,
+            shards=lambda: self._serving.shards,
+            source=lambda: self._mqtt.source,
+        ).receive
         """Takes each (topic, payload) from the brokers; whether there is room for more."""
         self._mqtt = (mqtt or _brokers)(settings, [], self.receive)
         self._status = StatusFile(settings.run_dir or None, settings.name)

@@ -109,9 +109,13 @@ def _in_marker(shard: int, handover: Handover, old: PartitionDedup) -> tuple[byt
     """The IN marker by what `old` has now, or nothing where no record can hold it, and its size."""
     try:
         message = encode_marker(
-            Kind.IN, shard=shard, table_number=handover.number, out_partition=handover.old,
-            out_offset=max(0, old.out_offset(shard)), state=old.shard_state(shard),
-        )  # fmt: skip
+            Kind.IN,
+            shard=shard,
+            table_number=handover.number,
+            out_partition=handover.old,
+            out_offset=max(0, old.out_offset(shard)),
+            state=old.shard_state(shard),
+        )
     except LimitError as error:
         return b"", int(error.value)
     return message, len(message)
@@ -149,11 +153,14 @@ def missing(tables: Sequence[Table], dedups: Dedups) -> list[Table] | None:
     while len(tables) + len(found) < highest:
         last = (found or tables)[-1]
         found.append(
-            following(last, [
-                partition if number <= last.number + 1 else before
-                for (number, partition), before in zip(places, last.partitions, strict=True)
-            ])
-        )  # fmt: skip
+            following(
+                last,
+                [
+                    partition if number <= last.number + 1 else before
+                    for (number, partition), before in zip(places, last.partitions, strict=True)
+                ],
+            )
+        )
     return found
 
 

@@ -30,7 +30,7 @@ __all__ = [
     "encode_checkpoint",
     "highest",
     "positions_kept",
-]  # fmt: skip
+]
 
 CHECKPOINTS_KEPT = 10
 _VERSION = 2

@@ -34,20 +34,27 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     """`edgewater dead-letters ...`."""
     commands = add_dead_letter_commands(parser)
     replay = add_command(
-        commands, "replay", _replay, "write what was put aside, after its reason is fixed",
+        commands,
+        "replay",
+        _replay,
+        "write what was put aside, after its reason is fixed",
         "  edgewater dead-letters replay edgewater.batches/0/1234\n"
         "  edgewater dead-letters replay --job alerts --jobs alerts.py\n"
         "  edgewater dead-letters replay --all --config edgewater.toml --dry-run\n",
         _WHAT,
-    )  # fmt: skip
+    )
     replay.add_argument("ids", nargs="*", metavar="ID", help="from `edgewater dead-letters list`")
     replay.add_argument("--all", action="store_true", help="all there are")
     add_choice(replay)
     add_limit(replay, LIMIT)
     replay.add_argument(
-        "--jobs", nargs="+", type=Path, default=[], metavar="FILE.py",
+        "--jobs",
+        nargs="+",
+        type=Path,
+        default=[],
+        metavar="FILE.py",
         help="job files besides Edgewater's own job: they get what no job could read, and what they put aside",
-    )  # fmt: skip
+    )
     replay.add_argument(
         "--config",
         type=Path,

@@ -35,35 +35,42 @@ def add_jobs_commands(parser: argparse.ArgumentParser) -> None:
     """`edgewater jobs ...`."""
     commands = parser.add_subparsers(dest="jobs_command", metavar="COMMAND", required=True)
     new = commands.add_parser(
-        "new", help="write a commented job file and its test", formatter_class=argparse.RawDescriptionHelpFormatter,
+        "new",
+        help="write a commented job file and its test",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Write NAME.py, a job to begin with, and test_NAME.py, which tests it without any service.",
         epilog="examples:\n  edgewater jobs new alarms\n  edgewater jobs new alarms --dir factory\n",
-    )  # fmt: skip
+    )
     new.add_argument("name", metavar="NAME", help="name of the job and of its file")
     new.add_argument("--dir", type=Path, default=Path(), metavar="DIR", help="where to write them (default: here)")
     new.set_defaults(run=_new)
     check = commands.add_parser(
-        "check", help="load a job file and say what it does", formatter_class=argparse.RawDescriptionHelpFormatter,
+        "check",
+        help="load a job file and say what it does",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Load a job file as its worker would, and list its steps, streams and tables.",
         epilog="examples:\n  edgewater jobs check alarms.py\n",
-    )  # fmt: skip
+    )
     check.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
     check.set_defaults(run=_check)
     run = commands.add_parser(
-        "run", help="run a job beside the default one", formatter_class=argparse.RawDescriptionHelpFormatter,
+        "run",
+        help="run a job beside the default one",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Run a job's worker in the foreground until SIGTERM or Ctrl-C. A new job begins with the log's "
         "first record. With a directory of a running `edgewater up` nothing else is needed.",
         epilog="examples:\n  edgewater jobs run alarms.py\n"
         "  edgewater jobs run alarms.py --bootstrap-servers 10.0.0.5:9092 --dir lake\n",
-    )  # fmt: skip
+    )
     run.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
     run.add_argument(
-        "--dir", type=Path, default=Path(DIRECTORY_DEFAULT), metavar="DIR",
+        "--dir",
+        type=Path,
+        default=Path(DIRECTORY_DEFAULT),
+        metavar="DIR",
         help=f"the lake, or the directory of `edgewater up` that has it (default: {DIRECTORY_DEFAULT})",
-    )  # fmt: skip
-    run.add_argument(
-        "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [worker]"
-    )  # fmt: skip
+    )
+    run.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [worker]")
     add_options(run, _RunSettings)
     run.set_defaults(run=_run)
     add_rerun(commands, DIRECTORY_DEFAULT)

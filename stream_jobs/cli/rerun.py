@@ -24,17 +24,21 @@ _BAR_CHARACTERS = 30
 def add_rerun(commands: Any, directory: str) -> None:
     """Add the command."""
     rerun = commands.add_parser(
-        "rerun", help="compute the past anew with a changed job", formatter_class=argparse.RawDescriptionHelpFormatter,
+        "rerun",
+        help="compute the past anew with a changed job",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Run the job's steps with a memory over all rows that the lake has, and put what they give in "
         "the place of what they gave before. Tables that are queries need none of that.",
-        epilog="examples:\n  edgewater jobs rerun hot.py --diff\n"
-        "  edgewater jobs rerun hot.py --from 2026-01-01\n",
-    )  # fmt: skip
+        epilog="examples:\n  edgewater jobs rerun hot.py --diff\n  edgewater jobs rerun hot.py --from 2026-01-01\n",
+    )
     rerun.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
     rerun.add_argument(
-        "--dir", type=Path, default=Path(directory), metavar="DIR",
+        "--dir",
+        type=Path,
+        default=Path(directory),
+        metavar="DIR",
         help=f"the lake, or the directory of `edgewater up` that has it (default: {directory})",
-    )  # fmt: skip
+    )
     rerun.add_argument("--from", dest="since", metavar="TIME", help="leave results of rows before that as they are")
     rerun.add_argument("--diff", action="store_true", help="show what would change, and change nothing")
     rerun.set_defaults(run=_rerun)

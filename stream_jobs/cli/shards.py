@@ -38,42 +38,60 @@ def add_shards_commands(parser: argparse.ArgumentParser) -> None:
     """`edgewater shards ...`."""
     commands = parser.add_subparsers(dest="shards_command", metavar="COMMAND", required=True)
     _command(
-        commands, "status", _status, "which partition has which shards, and how much each writes",
+        commands,
+        "status",
+        _status,
+        "which partition has which shards, and how much each writes",
         "Show the current shard table, what still moves, and each partition's load, sampled from its last records.",
         "edgewater shards status",
-    )  # fmt: skip
+    )
     add = _command(
-        commands, "add-partitions", _add_partitions, "give the log more partitions",
+        commands,
+        "add-partitions",
+        _add_partitions,
+        "give the log more partitions",
         "Give the log N partitions in all. The ring gives the new ones their part of the shards, about (N - n)/N; "
         "no other shard moves. Partitions are never taken away.",
         "edgewater shards add-partitions 6 --dry-run\n  edgewater shards add-partitions 6",
-    )  # fmt: skip
+    )
     add.add_argument("partitions", type=int, metavar="N", help=f"partitions in all, at most {PARTITIONS_MAX}")
     move = _command(
-        commands, "move", _move, "move some shards to a partition",
+        commands,
+        "move",
+        _move,
+        "move some shards to a partition",
         "Move shards to a partition, whatever their load.",
         "edgewater shards move 17 --to 2\n  edgewater shards move 0-31,40 --to 5",
-    )  # fmt: skip
+    )
     move.add_argument("shards", metavar="SHARD[-SHARD]", help="shards, for instance 17 or 0-31,40")
     move.add_argument("--to", type=int, required=True, metavar="PARTITION", help="the partition that gets them")
     balance = _command(
-        commands, "balance", _balance, "even the partitions' loads out",
+        commands,
+        "balance",
+        _balance,
+        "even the partitions' loads out",
         "Move as few shards as bring the heaviest partition below its bound, by the loads that the log shows now.",
         "edgewater shards balance --dry-run\n  edgewater shards balance --weights 1,1,2,2",
-    )  # fmt: skip
+    )
     balance.add_argument(
         "--weights", default="", metavar="W,W,...", help="share of each partition, from 0 on (default: equal)"
     )
     balance.add_argument(
-        "--ratio-max", type=float, default=RATIO_MAX, metavar="R",
+        "--ratio-max",
+        type=float,
+        default=RATIO_MAX,
+        metavar="R",
         help=f"the heaviest partition's load over its share, at most (default: {RATIO_MAX})",
-    )  # fmt: skip
+    )
     _command(
-        commands, "finish", _finish, "move what no running bridge moves",
+        commands,
+        "finish",
+        _finish,
+        "move what no running bridge moves",
         "Write the markers of every shard that is not yet where the table wants it. Bridges do it for the shards that "
         "they serve; this is for shards that none serves now.",
         "edgewater shards finish",
-    )  # fmt: skip
+    )
     for each in (add, move, balance):
         each.add_argument("--dry-run", action="store_true", help="show what would move, and write nothing")
         each.add_argument("--no-wait", action="store_true", help="do not wait until the bridges have moved the shards")
@@ -87,13 +105,20 @@ def add_shards_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _command(
-    commands: argparse._SubParsersAction[argparse.ArgumentParser], name: str,
-    run: Callable[[argparse.Namespace], int], help_: str, description: str, examples: str,
-) -> argparse.ArgumentParser:  # fmt: skip
+    commands: argparse._SubParsersAction[argparse.ArgumentParser],
+    name: str,
+    run: Callable[[argparse.Namespace], int],
+    help_: str,
+    description: str,
+    examples: str,
+) -> argparse.ArgumentParser:
     parser = commands.add_parser(
-        name, help=help_, description=description, epilog=f"examples:\n  {examples}\n",
+        name,
+        help=help_,
+        description=description,
+        epilog=f"examples:\n  {examples}\n",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-    )  # fmt: skip
+    )
     add_log_options(parser, "directory of a running `edgewater up`")
     parser.set_defaults(run=run)
     return parser

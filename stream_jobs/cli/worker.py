@@ -45,11 +45,9 @@ def run(arguments: argparse.Namespace) -> int:
     """Run one worker until it is told to end."""
     debug = getattr(arguments, "debug", False)
     return run_settings(
-        lambda: load(
-            WorkerSettings, "worker", file=arguments.config, flags=flags_from(arguments, WorkerSettings)
-        ),
+        lambda: load(WorkerSettings, "worker", file=arguments.config, flags=flags_from(arguments, WorkerSettings)),
         debug=debug,
-    )  # fmt: skip
+    )
 
 
 def run_settings(

@@ -149,9 +149,14 @@ class Replay:
         epoch = new_epoch(letter.received_at_us, place, 0)
         for seq, (device, rows) in enumerate(_batches(mapping, items), 1):
             yield encode_batch(
-                rows.body(), device=device, epoch=epoch, seq=seq, rows=len(rows),
-                stream=rows.stream, function=mapping.function,
-            )  # fmt: skip
+                rows.body(),
+                device=device,
+                epoch=epoch,
+                seq=seq,
+                rows=len(rows),
+                stream=rows.stream,
+                function=mapping.function,
+            )
 
 
 def _batches(mapping: Mapping, items: Iterable[Item]) -> Iterator[tuple[str, Rows]]:

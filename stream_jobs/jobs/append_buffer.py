@@ -80,9 +80,7 @@ def joined(parts: list[Rows]) -> Rows:
         for field in part.schema:
             kind = types.setdefault(field.name, field.type)
             types[field.name] = kind if kind == field.type else _value_type(field.type)
-    plain = [
-        part.cast(pa.schema([field.with_type(types[field.name]) for field in part.schema])) for part in parts
-    ]  # fmt: skip
+    plain = [part.cast(pa.schema([field.with_type(types[field.name]) for field in part.schema])) for part in parts]
     return pa.concat_tables(plain, promote_options="default")
 
 

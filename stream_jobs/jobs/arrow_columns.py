@@ -68,8 +68,16 @@ _INT64, _INT32 = struct.Struct("<q"), struct.Struct("<i")
 _ROW_NUMBERS = b"".join(map(_INT32.pack, range(limits.BATCH_ROWS_MAX)))
 
 PROVENANCE = (
-    "device", "epoch", "seq", "row", "function", "function_version", "received_at", "trace", "unset_clock",
-)  # fmt: skip
+    "device",
+    "epoch",
+    "seq",
+    "row",
+    "function",
+    "function_version",
+    "received_at",
+    "trace",
+    "unset_clock",
+)
 
 
 class Batch(NamedTuple):

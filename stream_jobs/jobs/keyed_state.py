@@ -53,9 +53,19 @@ _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 _SCALARS = _PLAIN | {datetime}
 _EARLIER_S = 60.0
 _UNITS = {
-    "ms": 0.001, "s": 1, "sec": 1, "second": 1, "m": 60, "min": 60, "minute": 60, "h": 3600, "hour": 3600,
-    "d": 86_400, "day": 86_400, "week": 604_800,
-}  # fmt: skip
+    "ms": 0.001,
+    "s": 1,
+    "sec": 1,
+    "second": 1,
+    "m": 60,
+    "min": 60,
+    "minute": 60,
+    "h": 3600,
+    "hour": 3600,
+    "d": 86_400,
+    "day": 86_400,
+    "week": 604_800,
+}
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|[a-z]+?)s?", re.IGNORECASE)
 
 Key = tuple[Any, ...]

@@ -73,8 +73,11 @@ def rights() -> list[Right]:
         Right("service:worker", "Read", "GROUP", BRIDGES, allowed=False),
     ]
     assert {right.name for right in found if right.kind == "TOPIC"} == {
-        LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES,
-    }  # fmt: skip
+        LOG_BATCHES,
+        LOG_CHECKPOINTS,
+        LOG_SHARDS,
+        LOG_TABLES,
+    }
     return found
 
 

@@ -152,12 +152,16 @@ class ClusterClient:
             least = self._in_sync_min(names) if names else {}
         return [
             PartitionState(
-                topic["name"], one["partition_index"], one["leader_id"], tuple(one["replica_nodes"]),
-                tuple(one["isr_nodes"]), least[topic["name"]],
+                topic["name"],
+                one["partition_index"],
+                one["leader_id"],
+                tuple(one["replica_nodes"]),
+                tuple(one["isr_nodes"]),
+                least[topic["name"]],
             )
             for topic in sorted(described, key=lambda topic: topics.index(topic["name"]))
             for one in sorted(topic["partitions"], key=lambda one: one["partition_index"])
-        ]  # fmt: skip
+        ]
 
     def _in_sync_min(self, names: Sequence[str]) -> dict[str, int]:
         found = self._admin.describe_configs(

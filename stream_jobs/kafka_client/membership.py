@@ -225,9 +225,12 @@ class Member:
         settings = self._settings
         try:
             admin = connected(
-                KafkaAdminClient, identity=settings.identity, bootstrap_servers=settings.bootstrap_servers,
-                client_id=settings.client_id, request_timeout_ms=round(CLOSE_TIMEOUT_S * 1000),
-            )  # fmt: skip
+                KafkaAdminClient,
+                identity=settings.identity,
+                bootstrap_servers=settings.bootstrap_servers,
+                client_id=settings.client_id,
+                request_timeout_ms=round(CLOSE_TIMEOUT_S * 1000),
+            )
             with contextlib.closing(admin), mapped(f"leaving group {settings.group}"):
                 admin.remove_group_members(settings.group, [MemberToRemove(group_instance_id=settings.name)])
         except (RetryError, StopError) as error:

@@ -16,9 +16,19 @@ from edgewater import limits
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 
 __all__ = [
-    "FRAME_BYTES", "IN_SYNC_MIN", "READER", "REPLICAS", "WRITER", "FoundTopic", "Wanted", "missing_right",
-    "new_configs", "no_right", "problem", "wanted_topics",
-]  # fmt: skip
+    "FRAME_BYTES",
+    "IN_SYNC_MIN",
+    "READER",
+    "REPLICAS",
+    "WRITER",
+    "FoundTopic",
+    "Wanted",
+    "missing_right",
+    "new_configs",
+    "no_right",
+    "problem",
+    "wanted_topics",
+]
 
 FRAME_BYTES = 64 * limits.KIB
 """Of a produce request, beside its records."""

@@ -105,7 +105,7 @@ def _values(configs: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
 
 def _check(
     admin: KafkaAdminClient, wanted: Mapping[str, Wanted], rights: Mapping[str, tuple[str, ...]], timeout_s: float = 0.0
-) -> None:  # fmt: skip
+) -> None:
     topics = _all_known(admin, list(wanted), timeout_s)
     for name in wanted:
         missing = missing_right(rights[name], topics[name].get("authorized_operations") or ())

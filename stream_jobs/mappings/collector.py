@@ -45,9 +45,15 @@ class Batch:
     def message(self) -> bytes:
         """What the log gets."""
         return encode_batch(
-            self.body, device=self.device, epoch=self.epoch, seq=self.seq, rows=self.rows,
-            stream=self.stream, function=self.mapping.function, shared=self.shared,
-        )  # fmt: skip
+            self.body,
+            device=self.device,
+            epoch=self.epoch,
+            seq=self.seq,
+            rows=self.rows,
+            stream=self.stream,
+            function=self.mapping.function,
+            shared=self.shared,
+        )
 
 
 class Collector:

@@ -46,8 +46,16 @@ _ZONE = re.compile(r"[A-Za-z0-9_+/-]{1,64}\Z")
 _HEADER = re.compile(r"^\s*\[\[\s*mappings\s*\]\]")
 
 PROVENANCE = (
-    "device", "epoch", "seq", "row", "function", "function_version", "received_at", "trace", "unset_clock",
-)  # fmt: skip
+    "device",
+    "epoch",
+    "seq",
+    "row",
+    "function",
+    "function_version",
+    "received_at",
+    "trace",
+    "unset_clock",
+)
 """Columns that every table has by itself, as `arrow_columns.py` says; that module is not loaded for a check."""
 COLUMN_TYPES = ("string", "float64", "int64", "bool", "timestamp")
 

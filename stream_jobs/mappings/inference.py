@@ -122,17 +122,53 @@ _KNOWN: dict[str, Callable[[Sequence[str], Any], str]] = {
 
 # The rest
 
-_KINDS = frozenset((
-    "", "sensor", "sensors", "binary_sensor", "analog", "digital", "state", "status", "value", "values", "attributes",
-    "telemetry", "measurements", "readings", "data", "json", "raw", "out", "v1", "v2", "v3",
-))  # fmt: skip
+_KINDS = frozenset(
+    (
+        "",
+        "sensor",
+        "sensors",
+        "binary_sensor",
+        "analog",
+        "digital",
+        "state",
+        "status",
+        "value",
+        "values",
+        "attributes",
+        "telemetry",
+        "measurements",
+        "readings",
+        "data",
+        "json",
+        "raw",
+        "out",
+        "v1",
+        "v2",
+        "v3",
+    )
+)
 _TIMES = ("time", "timestamp", "ts", "datetime", "date", "dt", "at", "last_seen", "measured_at", "created_at")
 _NAMES = ("name", "n", "tag", "metric", "key", "measurement", "sensor", "parameter")
 _VALUES = ("value", "v", "val", "reading")
 _DEVICES = (
-    "device_id", "deviceid", "device", "device_name", "devicename", "node_id", "nodeid", "node", "serial_number",
-    "serialnumber", "serial", "sensor_id", "sensorid", "station", "mac", "deveui", "id",
-)  # fmt: skip
+    "device_id",
+    "deviceid",
+    "device",
+    "device_name",
+    "devicename",
+    "node_id",
+    "nodeid",
+    "node",
+    "serial_number",
+    "serialnumber",
+    "serial",
+    "sensor_id",
+    "sensorid",
+    "station",
+    "mac",
+    "deveui",
+    "id",
+)
 _PAIRS = (("online", "offline"), ("open", "closed"))
 """Texts that stand for 1 and 0."""
 

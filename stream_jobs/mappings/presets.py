@@ -49,9 +49,10 @@ def _zigbee2mqtt(device: str) -> tuple[Rule, ...]:
 
 
 _TASMOTA_VALUES = (
-    "POWER", *(f"POWER{number}" for number in range(1, 9)),
+    "POWER",
+    *(f"POWER{number}" for number in range(1, 9)),
     *(f"{what}_{limit}" for what in ("POWER", "VOLTAGE", "CURRENT") for limit in ("LOW", "HIGH")),
-)  # fmt: skip
+)
 """Topics with ON or OFF."""
 
 
@@ -79,9 +80,21 @@ def _shelly(device: str) -> tuple[Rule, ...]:
 
 
 ESPHOME = (
-    "sensor", "binary_sensor", "text_sensor", "switch", "light", "fan", "cover", "climate", "number", "select", "lock",
-    "valve", "button", "event",
-)  # fmt: skip
+    "sensor",
+    "binary_sensor",
+    "text_sensor",
+    "switch",
+    "light",
+    "fan",
+    "cover",
+    "climate",
+    "number",
+    "select",
+    "lock",
+    "valve",
+    "button",
+    "event",
+)
 
 
 def _esphome(device: str) -> tuple[Rule, ...]:
@@ -97,10 +110,15 @@ def _unpacked(topic: str, unpack: Unpack, ignore: tuple[str, ...] = ()) -> Calla
     def rules(device: str) -> tuple[Rule, ...]:
         return (
             Rule(
-                topic=topic, device=Template(device or "{field:device}"), reading=Template("{field:name}"),
-                value="value", time="time", unpack=unpack, ignore=ignore,
+                topic=topic,
+                device=Template(device or "{field:device}"),
+                reading=Template("{field:name}"),
+                value="value",
+                time="time",
+                unpack=unpack,
+                ignore=ignore,
             ),
-        )  # fmt: skip
+        )
 
     return rules
 
@@ -116,9 +134,21 @@ def _one(topic: str, device: str, *, identity: str = "", **said: Any) -> Callabl
 
 
 _WHAT_IT_IS = (
-    "id", "name", "mac", "brand", "model", "model_id", "mfr", "type", "unit", "addr", "res", "servicedata",
-    "servicedatauuid", "manufacturerdata",
-)  # fmt: skip
+    "id",
+    "name",
+    "mac",
+    "brand",
+    "model",
+    "model_id",
+    "mfr",
+    "type",
+    "unit",
+    "addr",
+    "res",
+    "servicedata",
+    "servicedatauuid",
+    "manufacturerdata",
+)
 
 PRESETS = {
     "number": Preset("sensors/DEVICE/NAME with a plain number, true, false, ON or OFF", "sensors/+/+", "{1}", _number),

@@ -20,9 +20,10 @@ class MappingSettings:
     """All settings of one mapping process."""
 
     mqtt: str = setting(
-        MQTT_URL_DEFAULT, help="MQTT brokers: mqtt(s)://[user:password@]host[:port], separated by commas",
+        MQTT_URL_DEFAULT,
+        help="MQTT brokers: mqtt(s)://[user:password@]host[:port], separated by commas",
         was=("mqtt_url",),
-    )  # fmt: skip
+    )
     mqtt_version: str = setting("3.1.1", help="MQTT protocol version", choices=("3.1.1", "5"))
     bootstrap_servers: str = setting("127.0.0.1:9092", help="the log: host:port[,host:port...]")
     identity: str = setting(

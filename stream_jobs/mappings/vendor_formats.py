@@ -23,7 +23,7 @@ __all__ = [
     "things_network",
     "thingsboard",
     "zwave",
-]  # fmt: skip
+]
 
 
 def _message(device: object, value: object, *, name: str = "", time: object = None) -> dict[str, Any]:

@@ -95,9 +95,13 @@ class _Device:
 
     def fields(self) -> dict[str, Any]:
         found: dict[str, Any] = {
-            "device": self.name, "seen_at": self.seen_us / 1e6, "rows": self.rows, "last_seq": self.last_seq,
-            "usual_s": round(self.interval_us / 1e6, 1), "regular": self.regular,
-        }  # fmt: skip
+            "device": self.name,
+            "seen_at": self.seen_us / 1e6,
+            "rows": self.rows,
+            "last_seq": self.last_seq,
+            "usual_s": round(self.interval_us / 1e6, 1),
+            "regular": self.regular,
+        }
         if self.report is not None:
             found |= {
                 "reported_at": self.reported_us / 1e6,

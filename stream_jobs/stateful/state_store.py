@@ -95,9 +95,14 @@ class StoredMemory:
         if rows:
             appends = {**appends, JOB_MEMORY: pa.Table.from_pylist(rows, SCHEMA)}
         link = Link(
-            job=self._chain, partition=0, origin_transaction=self.transaction, offset=0, topic_id="",
-            last_record_crc=None, state=b"",
-        )  # fmt: skip
+            job=self._chain,
+            partition=0,
+            origin_transaction=self.transaction,
+            offset=0,
+            topic_id="",
+            last_record_crc=None,
+            state=b"",
+        )
         for _ in range(_TRIES_MAX):
             gone = {} if removals is None else removals(self.snapshot())
             try:

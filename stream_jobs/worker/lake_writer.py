@@ -240,8 +240,10 @@ class LakeWriter:
         repeated(lambda: self._same_log(next(iter(records), 0)), given_up, self._woken, self._report)
         return repeated(
             lambda: self._asking(lambda: self._handovers.split(partitions, records)),
-            given_up, self._woken, self._report,
-        )  # fmt: skip
+            given_up,
+            self._woken,
+            self._report,
+        )
 
     def _same_log(self, number: int) -> None:
         """FencedError: the log was started again since the partitions were taken up. It cannot be truncated without its
@@ -373,9 +375,11 @@ class LakeWriter:
         names = self._tables_seen.union(tables)
         if table not in names and table not in KNOWN_TABLES and len(names) >= TABLES_MAX:
             raise LimitError(
-                "tables of the lake", len(names) + 1, TABLES_MAX,
+                "tables of the lake",
+                len(names) + 1,
+                TABLES_MAX,
                 f"{table} would be a new one: name streams after what rows are, not after where they come from",
-            )  # fmt: skip
+            )
 
     def _tell_failures(self, result: StepResult) -> None:
         """Log what failed, so that whoever runs a job sees it: a line for each step in _TOLD_INTERVAL_S."""
@@ -394,8 +398,10 @@ class LakeWriter:
             if now_s >= self._told_at_s.get(step, -_TOLD_INTERVAL_S) + _TOLD_INTERVAL_S:
                 _log.warning(
                     "step %s failed for %d batches, which are in the table dead_letters; the last: %s",
-                    step, self._failed.pop(step), last[:_TOLD_CHARACTERS_MAX],
-                )  # fmt: skip
+                    step,
+                    self._failed.pop(step),
+                    last[:_TOLD_CHARACTERS_MAX],
+                )
                 self._told_at_s[step] = now_s
 
     def _refused(self, error: RejectError) -> NoReturn:

@@ -94,8 +94,10 @@ class UpkeepThread:
         except _StoppedError:
             return
         except Exception as error:
-            self._alarm(f"upkeep of the lake has ended ({type(error).__name__}: {error}); writing goes on. Restart the "
-                        "worker, and report it")  # fmt: skip
+            self._alarm(
+                f"upkeep of the lake has ended ({type(error).__name__}: {error}); writing goes on. Restart the "
+                "worker, and report it"
+            )
             raise
 
     def _work(self, upkeep: Steps) -> None:

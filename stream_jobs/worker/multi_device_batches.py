@@ -31,8 +31,15 @@ def by_device(batch: Batch, columns: StreamColumns) -> Iterator[tuple[Batch, byt
             ]
         )
         message = encode_batch(
-            body, device=device, epoch=header.epoch, seq=header.seq_first, rows=len(theirs), stream=header.stream,
-            function=header.function, function_version=header.function_version, trace=header.trace,
-        )  # fmt: skip
+            body,
+            device=device,
+            epoch=header.epoch,
+            seq=header.seq_first,
+            rows=len(theirs),
+            stream=header.stream,
+            function=header.function,
+            function_version=header.function_version,
+            trace=header.trace,
+        )
         own, sent = decode_header(message)
         yield batch._replace(header=own, columns=decode_columns(own, sent), devices=None), message

@@ -68,9 +68,11 @@ class WorkerSettings:
         0.2, help="part of the time that upkeep works, on one processor", minimum=0.001, maximum=1
     )
     upkeep_bytes_per_s: int = setting(
-        0, help="bytes a second that upkeep reads and writes at most, as a mean over its merges; 0: any", minimum=0,
+        0,
+        help="bytes a second that upkeep reads and writes at most, as a mean over its merges; 0: any",
+        minimum=0,
         was=("upkeep_bytes_per_second",),
-    )  # fmt: skip
+    )
     trim_log: bool = setting(True, help="delete records of the log that every job and group has consumed")
     log_kept_s: float = setting(86_400.0, help="how long the log keeps records that were consumed", minimum=0)
     retention: str = setting(

@@ -27,15 +27,26 @@ from .verdicts import Verdict
 __all__ = ["ALLOWED", "bill", "installed", "licences_of", "refused"]
 
 BILL_TIMEOUT_S = 120.0
-ALLOWED = frozenset({
-    "0BSD", "Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "ISC", "MIT", "MIT-0", "PSF-2.0", "Python-2.0", "Unlicense",
-    "ZPL-2.1",
-    # Packages that name no SPDX identifier; cyclonedx-py then gives what they say.
-    "License :: OSI Approved :: Apache Software License",
-    "License :: OSI Approved :: BSD License",
-    "License :: OSI Approved :: Zope Public License",
-    "License :: Repoze Public License",  # BSD's terms, and that changed files say so
-})  # fmt: skip
+ALLOWED = frozenset(
+    {
+        "0BSD",
+        "Apache-2.0",
+        "BSD-2-Clause",
+        "BSD-3-Clause",
+        "ISC",
+        "MIT",
+        "MIT-0",
+        "PSF-2.0",
+        "Python-2.0",
+        "Unlicense",
+        "ZPL-2.1",
+        # Packages that name no SPDX identifier; cyclonedx-py then gives what they say.
+        "License :: OSI Approved :: Apache Software License",
+        "License :: OSI Approved :: BSD License",
+        "License :: OSI Approved :: Zope Public License",
+        "License :: Repoze Public License",  # BSD's terms, and that changed files say so
+    }
+)
 """Licences that ask for no more than their text being kept."""
 
 
@@ -73,8 +84,13 @@ def bill(root: Path, extras: Collection[str]) -> str:
         options = ["--pyproject", "pyproject.toml", "--output-reproducible", "--no-validate"]
         done = subprocess.run(
             [sys.executable, "-m", "cyclonedx_py", "environment", *options, folder],
-            cwd=root, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=BILL_TIMEOUT_S, check=False,
-        )  # fmt: skip
+            cwd=root,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=BILL_TIMEOUT_S,
+            check=False,
+        )
     if done.returncode != 0:
         raise subprocess.CalledProcessError(done.returncode, done.args, done.stdout, done.stderr)
     return done.stdout

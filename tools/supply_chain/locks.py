@@ -40,8 +40,13 @@ def complete(root: Path, lock: Path) -> Verdict:
         uv = [sys.executable, "-m", "uv", "--quiet", "--system-certs"]
         done = subprocess.run(
             [*uv, "pip", "compile", "pyproject.toml", *_OPTIONS, "--output-file", str(again)],
-            cwd=root, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=RESOLVE_TIMEOUT_S, check=False,
-        )  # fmt: skip
+            cwd=root,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=RESOLVE_TIMEOUT_S,
+            check=False,
+        )
         if done.returncode != 0:
             return Verdict(False, ("uv cannot resolve pyproject.toml:", *done.stderr.strip().splitlines()))
         old, new = _requirements(lock.read_text("utf-8")), _requirements(again.read_text("utf-8"))

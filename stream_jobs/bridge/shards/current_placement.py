@@ -91,9 +91,10 @@ class Observed:
     def pending(self) -> list[int]:
         """Shards that are not where the current table wants them."""
         return [
-            shard for shard in range(limits.SHARDS)
+            shard
+            for shard in range(limits.SHARDS)
             if next_due(shard, handovers(self.tables, shard), self.dedups) is not None
-        ]  # fmt: skip
+        ]
 
     def finish(self, producer: Producer, told: Callable[[int], None]) -> None:
         """Move every shard that is pending. `told` gets how many are left, each round. StopError: one is too large
