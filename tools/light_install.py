@@ -119,7 +119,7 @@ def installed_mb(binaries: Path) -> float:
         raise LightInstallError(f"the base install brings along {sorted(unexpected)}")
     for name, size in found["sizes"].items():
         print(f"  {name:<12} {size / 1e6:6.2f} MB")
-    return sum(found["sizes"].values()) / 1e6
+    return float(sum(found["sizes"].values())) / 1e6
 
 
 def pss_mb(pid: int) -> tuple[float, float]:
@@ -140,7 +140,7 @@ def agent_memory_mb(binaries: Path, folder: Path) -> float:
     """Run the agent with `host` for some seconds against a broker; its PSS in MB. Fails when no rows got through."""
     run_dir = folder / "run"
     with EmbeddedMqtt(run_dir) as broker, Acknowledger(broker.port, keep=False):
-        command = [
+        command: list[str | Path] = [
             binaries / "edgewater",
             "agent",
             "run",
