@@ -26,7 +26,7 @@ import duckdb
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import median, row
-from edgewater.file_formats import Plan, plan_of
+from edgewater.file_formats import Plan, plan_of, read_batches
 
 START = datetime(2024, 3, 13)  # noqa: DTZ001 - the file says no zone
 VALUES = ("temperature", "humidity", "power")
@@ -48,7 +48,7 @@ def by_edgewater(path: Path) -> tuple[float, float, float]:
     plan = plan_of(path)
     planned_s = time.process_time()
     assert isinstance(plan, Plan), "nothing is left open"
-    found = [part.values for batch in plan.rows(path) for part in batch.numbers]
+    found = [part.values for batch in read_batches(plan, path) for part in batch.numbers]
     ended_s = time.process_time()
     return planned_s - began_s, ended_s - planned_s, math.fsum(float(value) for part in found for value in part)
 

@@ -206,17 +206,17 @@ class _Previewing(_Each):
     """`--preview`."""
 
     def one(self, path: Path, at: int) -> None:
-        from edgewater.file_formats import Question, plan_of
+        from edgewater.file_formats import Question, describe_plan, plan_of, plan_to_arguments
 
         options = self.answers.options()
         while isinstance(plan := plan_of(path, options), Question):
             options = self.answers.answered(path, plan, options)
         print(("\n" if at else "") + escaped(str(path)))
-        print(escaped_lines(plan.explain()))
+        print(escaped_lines(describe_plan(plan)))
         device = self.arguments.device or device_name(default_name(path))
         for line in _rows_shown(plan, path, device):
             print(escaped(line))
-        words = ["edgewater", "import", str(path), *plan.arguments()]
+        words = ["edgewater", "import", str(path), *plan_to_arguments(plan)]
         if plan.device_index is None:
             words += ["--device", device]
         if self.arguments.dir != DIRECTORY_DEFAULT:
@@ -226,11 +226,12 @@ class _Previewing(_Each):
 
 def _rows_shown(plan: Plan, path: Path, device: str) -> list[str]:
     """The first rows, as `wide` shows them."""
+    from edgewater.file_formats import read_batches
     from edgewater.file_formats.plan_description import time_text
     from edgewater.text.tables import aligned
 
     rows: list[tuple[str, int, dict[str, str]]] = []
-    for batch in plan.rows(path):
+    for batch in read_batches(plan, path):
         for part in (*batch.numbers, *batch.texts):
             whose = device if part.device is None else device_name(part.device)
             for ts_us, code, value in zip(part.ts_us, part.codes, part.values, strict=True):

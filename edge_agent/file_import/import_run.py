@@ -26,7 +26,7 @@ from edge_agent.settings import AgentSettings
 from edge_agent.spool.spool import NewBatch
 from edgewater import limits
 from edgewater.errors import StopError
-from edgewater.file_formats import Batch, Readings, Rejected
+from edgewater.file_formats import Batch, Readings, Rejected, read_batches
 from edgewater.protocol import columns, wire
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, IMPORTED, READINGS, READINGS_TEXT
 from edgewater.system.clock import Clock
@@ -107,7 +107,7 @@ class Importing:
         """
         tally = Tally()
         self.progress = Progress(name, file.plan.row_count, self._clock, began=file.position.row)
-        for batch in file.plan.rows(path, file.position):
+        for batch in read_batches(file.plan, path, file.position):
             tally.rows += batch.rows
             tally.rejected += len(batch.rejected)
             waiting = self._pieces(batch, file, path, tally, expires_us)

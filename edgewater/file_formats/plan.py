@@ -7,8 +7,7 @@ plan = msgspec.json.decode(json, type=Plan)
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterator, Sequence
-from pathlib import Path
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -130,7 +129,7 @@ class TimePlan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Position(msgspec.Struct, frozen=True, kw_only=True):
-    """Behind some row of a file: give it back to `Plan.rows` to go on there. Plain data, as the plan."""
+    """Behind some row of a file: give it back to `read_batches` to go on there. Plain data, as the plan."""
 
     row: int = 0
     """Rows before it; `Plan.row_count` is the end."""
@@ -192,29 +191,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
     """Decisions that are worth a line: what is left out, which zone was taken and why."""
 
-    def rows(self, path: Path, after: Position | None = None) -> Iterator[Batch]:
-        """The readings behind `after` (None: all), in the order of the file, in batches of some thousand rows.
-
-        A row or a cell that cannot be taken is among `rejected`, and everything else is given. StopError: the file is
-        not the one that the plan was made for, or is damaged.
-        """
-        from .reader import batches
-
-        return batches(self, path, after or Position())
-
-    def explain(self) -> str:
-        """What was decided, a line each, for people."""
-        from .plan_description import explained
-
-        return explained(self)
-
     @property
     def header(self) -> tuple[str, ...]:
         """All columns, as the file names them."""
         return self.table.header
-
-    def arguments(self) -> list[str]:
-        """The options that say the same explicitly, as for a command line."""
-        from .plan_description import arguments
-
-        return arguments(self)

@@ -8,7 +8,7 @@ from edgewater.text.escaping import escaped
 
 from .plan import Plan, TimePlan
 
-__all__ = ["arguments", "day_text", "explained", "time_text"]
+__all__ = ["day_text", "describe_plan", "plan_to_arguments", "time_text"]
 
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - shown as UTC
 _ORDERS = {"dmy": "day first", "mdy": "month first", "ymd": "year first"}
@@ -47,8 +47,8 @@ def day_text(us: int) -> str:
     return f"{day.day} {months[day.month - 1]} {day.year}"
 
 
-def explained(plan: Plan) -> str:
-    """See `Plan.explain`."""
+def describe_plan(plan: Plan) -> str:
+    """Return the decisions of a plan for the user to read, one on each line."""
     table, time = plan.table, plan.time
     where = [table.format]
     if table.format == "csv":
@@ -93,8 +93,8 @@ def _time(plan: Plan, time: TimePlan) -> str:
     return f"{names} ({', '.join(details)})"
 
 
-def arguments(plan: Plan) -> list[str]:
-    """See `Plan.arguments`."""
+def plan_to_arguments(plan: Plan) -> list[str]:
+    """Return the command-line options that state the decisions of a plan explicitly."""
     table, time = plan.table, plan.time
     header = [name or f"column {at}" for at, name in enumerate(table.header, start=1)]
     found = [part for index in time.indexes for part in ("--time", header[index])]

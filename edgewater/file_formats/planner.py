@@ -29,7 +29,8 @@ from .compression import Content, content_of, text_of
 from .csv_dialect import HEAD_ROWS, Layout, layout_of, layout_of_text
 from .encodings import encoding_of
 from .plan import Options, Plan, Position, Table
-from .reader import batches
+from .plan_description import time_text
+from .reader import read_batches
 from .row_readers import excel_sheets, parquet_chunks
 from .timestamp_parser import Times
 
@@ -86,9 +87,7 @@ def _shown(path: Path, options: Options, doubt: Doubt) -> Iterator[Answer]:
 
 
 def _rows_shown(path: Path, plan: Plan) -> Iterator[tuple[str, ...]]:
-    from .plan_description import time_text
-
-    batch = next(batches(plan, path, Position(), size=50), None)
+    batch = next(read_batches(plan, path, Position(), size=50), None)
     for part in batch.numbers[:1] if batch is not None else []:
         for at in range(min(_SHOWN_ROWS, len(part.ts_us))):
             yield time_text(part.ts_us[at]), part.names[part.codes[at]], f"{part.values[at]:g}"

@@ -21,7 +21,7 @@ from .plan import Batch, ColumnPlan, Plan, Position, Readings, Rejected
 from .row_readers import CHUNK_ROWS
 from .timestamp_parser import Times
 
-__all__ = ["Cells", "batches", "timed"]
+__all__ = ["Cells", "read_batches", "timed"]
 
 _REMEMBERED_MAX = 50_000
 _EXACT_MAX = float(1 << 53)
@@ -66,8 +66,15 @@ def _value(cell: str, column: ColumnPlan) -> ReadingValue:
     return reading_value(plain, numbers_in_text=True)
 
 
-def batches(plan: Plan, path: Path, after: Position, size: int = CHUNK_ROWS) -> Iterator[Batch]:
-    """See `Plan.rows`."""
+def read_batches(plan: Plan, path: Path, after: Position | None = None, size: int = CHUNK_ROWS) -> Iterator[Batch]:
+    """Yield the readings after position `after` (None: from the start) in file order, up to `size` rows a batch.
+
+    An invalid row or cell is listed in the batch's `rejected`, and all other data is still returned.
+
+    Raises:
+        StopError: The file is damaged, or is not the one that the plan was made for.
+    """
+    after = after or Position()
     times = Times(plan.time, after.clocks)
     cells = {column.index: Cells(column) for column in plan.columns}
     size = max(1, min(size, limits.BATCH_ROWS_MAX // max(1, len(plan.columns))))

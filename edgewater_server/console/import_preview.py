@@ -19,7 +19,7 @@ import msgspec
 from edgewater.errors import EdgewaterError
 from edgewater.file_formats import Batch, Options, Plan, Position, Question, plan_of
 from edgewater.file_formats.blocks import Block, blocks
-from edgewater.file_formats.reader import batches
+from edgewater.file_formats.reader import read_batches
 from edgewater.protocol.names import device_name
 
 __all__ = ["called", "understood"]
@@ -84,7 +84,7 @@ def _columns(plan: Plan, path: Path) -> list[dict[str, Any]]:
             {"name": known, "meaning": meaning, "unit": "" if one is None else one.unit, "first": "", "lands": None}
         )
     open_ones = set(range(len(found)))
-    rows = zip(blocks(path, plan.table, Position(), 1), batches(plan, path, Position(), 1), strict=False)
+    rows = zip(blocks(path, plan.table, Position(), 1), read_batches(plan, path, Position(), 1), strict=False)
     for block, batch in islice(rows, ROWS_LOOKED_AT):
         for at in list(open_ones):
             cell = next((cell.strip() for cell in block.columns[at] if cell.strip()), "") if block.lines else ""
@@ -116,7 +116,7 @@ def _landed(column: dict[str, Any], plan: Plan, block: Block, batch: Batch, cell
 def _unreadable(plan: Plan, path: Path) -> dict[str, Any]:
     """How many lines cannot be taken, the first of them, and how many rows were looked at."""
     until_s, count, rows, lines = time.monotonic() + CHECK_S, 0, 0, list[dict[str, Any]]()
-    for batch in plan.rows(path):
+    for batch in read_batches(plan, path):
         rows = batch.position.row
         count += len(batch.rejected)
         for each in batch.rejected[: LINES_SHOWN - len(lines)]:

@@ -15,7 +15,7 @@ from edgewater.file_formats import Options, Plan, Question, column_profile, plan
 from edgewater.file_formats.blocks import blocks
 from edgewater.file_formats.csv_fast_path import columns_of
 from edgewater.file_formats.plan import Position, TimePlan
-from edgewater.file_formats.reader import batches
+from edgewater.file_formats.reader import read_batches
 from edgewater.file_formats.timestamp_parser import Times
 
 START = datetime(2024, 10, 26, 20, 15)  # noqa: DTZ001 - the files say no zone
@@ -78,8 +78,13 @@ def told(path, options):
         return str(error)
     if isinstance(plan, Question):
         return plan
-    found = list(batches(plan, path, Position(), size=40))
-    return plan, found, list(batches(plan, path, found[len(found) // 2].position, size=70)), list(plan.rows(path))
+    found = list(read_batches(plan, path, Position(), size=40))
+    return (
+        plan,
+        found,
+        list(read_batches(plan, path, found[len(found) // 2].position, size=70)),
+        list(read_batches(plan, path)),
+    )
 
 
 @pytest.mark.parametrize("round_", range(40))
@@ -111,7 +116,7 @@ def test_clean_files_are_read_in_columns(tmp_path, monkeypatch):
     plan = plan_of(path)
     assert isinstance(plan, Plan)
     monkeypatch.setattr(row_readers, "_csv_chunk", None)
-    assert [batch.rows for batch in plan.rows(path)] == [60]
+    assert [batch.rows for batch in read_batches(plan, path)] == [60]
 
 
 def test_later_rows_decide_how_times_are_read(tmp_path, monkeypatch):

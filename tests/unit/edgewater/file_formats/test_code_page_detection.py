@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from edgewater.file_formats import Plan, plan_of
+from edgewater.file_formats import Plan, plan_of, read_batches
 
 WEST = "cp1252 iso8859_15 cp850 mac_roman"
 CENTRAL = "cp1250 iso8859_2 cp852"
@@ -169,7 +169,7 @@ def outcome(path, names, page):
     path.write_bytes(("time;" + ";".join(names) + "\n2024-03-13 08:00" + ";21" * len(names) + "\n").encode(page))
     plan = plan_of(path)
     if isinstance(plan, Plan):
-        found = [name for batch in plan.rows(path) for part in batch.numbers for name in part.names]
+        found = [name for batch in read_batches(plan, path) for part in batch.numbers for name in part.names]
         return "right" if sorted(found) == sorted(names) else f"{' '.join(names)} in {page}: {' '.join(found)}"
     answers = [answer.value for answer in plan.answers if answer.field == "encoding"]
     fits = any(" ".join(names).encode(page).decode(each, "replace") == " ".join(names) for each in answers)

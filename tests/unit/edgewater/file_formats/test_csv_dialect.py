@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from edgewater.file_formats import Plan, plan_of
+from edgewater.file_formats import Plan, plan_of, read_batches
 
 START = datetime(2024, 2, 27, 22, 15)  # noqa: DTZ001 - the files say no zone, which is UTC
 DATES = (
@@ -52,7 +52,7 @@ def test_a_table_is_the_same_in_every_dialect(tmp_path, seed):
     plan = plan_of(path)
     assert isinstance(plan, Plan), plan.text()
     found = []
-    for batch in plan.rows(path):
+    for batch in read_batches(plan, path):
         assert not batch.rejected
         assert not batch.texts
         for part in batch.numbers:

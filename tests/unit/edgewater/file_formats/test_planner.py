@@ -11,7 +11,17 @@ import pytest
 
 from edgewater import limits
 from edgewater.errors import StopError
-from edgewater.file_formats import Options, Plan, Position, Question, column_profile, plan_of, row_readers
+from edgewater.file_formats import (
+    Options,
+    Plan,
+    Position,
+    Question,
+    column_profile,
+    plan_of,
+    plan_to_arguments,
+    read_batches,
+    row_readers,
+)
 from edgewater.file_formats.plan_description import time_text
 
 
@@ -25,7 +35,7 @@ def read(path, **options):
 def rows_of(plan, path, after=None):
     """The readings behind a position; no row may be rejected."""
     found = []
-    for batch in plan.rows(path, after):
+    for batch in read_batches(plan, path, after):
         assert not batch.rejected
         for part in batch.numbers + batch.texts:
             for ts, code, value in zip(part.ts_us, part.codes, part.values, strict=True):
@@ -124,7 +134,10 @@ def test_days_with_few_digits_are_full_seconds(saved):
     """A spreadsheet's 8 o'clock is no 07:59:59.97."""
     path = saved("time;t\n45364.333333;21.5\n45364.343750;21.75\n")
     plan = read(path, time_unit="days")[0]
-    assert [ts % 60_000_000 for batch in plan.rows(path) for part in batch.numbers for ts in part.ts_us] == [0, 0]
+    assert [ts % 60_000_000 for batch in read_batches(plan, path) for part in batch.numbers for ts in part.ts_us] == [
+        0,
+        0,
+    ]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp1252", "latin-1"])
@@ -298,7 +311,7 @@ def test_what_two_plans_fit_is_asked(saved, text, options):
             value = tuple(answer.value.split("\n")) if answer.field in {"time", "missing"} else answer.value
             plan = plan_of(path, Options(**{answer.field: value}))
             assert isinstance(plan, Plan)
-            batch = next(plan.rows(path))
+            batch = next(read_batches(plan, path))
             rows.add(str(batch.numbers))
     assert len(rows) == sum(bool(answer.value) for answer in question.answers)
 
@@ -333,7 +346,7 @@ def test_an_interval_that_a_day_does_not_have_costs_its_row(saved):
     path = saved(of_days("period", {"30/03/2024": 48, "31/03/2024": 47}))
     plan = plan_of(path, Options(timezone="Europe/London"))
     assert isinstance(plan, Plan)
-    assert [bad.text for batch in plan.rows(path) for bad in batch.rejected] == ["31/03/2024,47,47"]
+    assert [bad.text for batch in read_batches(plan, path) for bad in batch.rejected] == ["31/03/2024,47,47"]
 
 
 @pytest.mark.parametrize("newest_first", [False, True])
@@ -359,7 +372,7 @@ def test_a_resumed_plan_reads_the_rest(saved):
     lines = "".join(f"2024-10-27 {at // 60 % 24:02}:{at % 60:02}:00,{at}\n" for at in range(1440))
     path = saved("remark\n\ntime,v\n" + lines * 20)
     plan, everything = read(path, timezone="Europe/Berlin")
-    first = next(plan.rows(path))
+    first = next(read_batches(plan, path))
     plan = msgspec.json.decode(msgspec.json.encode(plan), type=Plan)
     position = msgspec.json.decode(msgspec.json.encode(first.position), type=Position)
     assert 0 < position.row < plan.row_count
@@ -373,7 +386,7 @@ def test_damaged_lines_cost_themselves(saved):
     path = saved('"time","v"\n"2024-03-13 08:0\n"2024-03-13 08:15","2"\n"2024-03-13 08:30"\n"2024-03-13 08:45","4"\n')
     plan = plan_of(path)
     assert isinstance(plan, Plan)
-    batches = list(plan.rows(path))
+    batches = list(read_batches(plan, path))
     assert [list(part.values) for batch in batches for part in batch.numbers] == [[2.0, 4.0]]
     assert [bad.row for batch in batches for bad in batch.rejected] == [2, 4]
 
@@ -384,7 +397,7 @@ def test_a_bad_time_costs_its_row(saved):
         path = saved(f"time,t\n{times[0]},21.5\nyesterday,2\n{times[1]},21.75\n")
         plan = plan_of(path)
         assert isinstance(plan, Plan)
-        (batch,) = plan.rows(path)
+        (batch,) = read_batches(plan, path)
         assert [list(part.values) for part in batch.numbers] == [[21.5, 21.75]]
         assert [bad.text for bad in batch.rejected] == ["yesterday,2"]
 
@@ -393,7 +406,7 @@ def test_the_explicit_options_say_the_same(saved):
     """What a preview shows as a command line gives the same plan."""
     path = saved("Datum;Uhrzeit;Raum;Wärme\n13.03.2024;08:00;Küche;21,5\n13.03.2024;08:15;Bad;22\n", "cp1252")
     plan, rows = read(path, device_column="Raum", timezone="Europe/Berlin")
-    words = plan.arguments()
+    words = plan_to_arguments(plan)
     options = {}
     for name, value in zip(words[::2], words[1::2], strict=True):
         field = name[2:].replace("-", "_")

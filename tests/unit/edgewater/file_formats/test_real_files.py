@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater.file_formats import Options, Plan, plan_of
+from edgewater.file_formats import Options, Plan, describe_plan, plan_of, read_batches
 
 SHARED = Path(os.environ.get("EDGEWATER_SHARED") or Path(__file__).parents[5] / "shared") / "inputs"
 EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the expected times are UTC without saying so
@@ -41,11 +41,11 @@ def test_a_sample_file_gives_what_it_says(path, wanted):
     except StopError as error:
         pytest.fail(f"refused: {error}")
     if wanted.get("ask"):
-        assert not isinstance(plan, Plan), plan.explain()
+        assert not isinstance(plan, Plan), describe_plan(plan)
         return
     assert isinstance(plan, Plan), plan.text()
     found, devices = [], set()
-    for batch in plan.rows(path):
+    for batch in read_batches(plan, path):
         for part in batch.numbers:
             devices.add(part.device)
             found += [
