@@ -9,16 +9,14 @@ from __future__ import annotations
 import argparse
 import logging
 import signal
-import sys
 from pathlib import Path
 
-from edgewater.errors import StopError
 from edgewater.settings.loading import add_options, flags_from, load
 from edgewater.system.gc_tuning import collect_seldom
-from edgewater.text.escaping import escaped_lines, log_to_stderr
+from edgewater.text.escaping import log_to_stderr
 from stream_jobs.bridge.settings import BridgeSettings
 
-__all__ = ["add_options_to", "main", "run"]
+__all__ = ["add_options_to", "run"]
 
 
 def add_options_to(parser: argparse.ArgumentParser) -> None:
@@ -42,14 +40,3 @@ def run(arguments: argparse.Namespace) -> int:
     collect_seldom()
     service.run()
     return 0
-
-
-def main(arguments: list[str] | None = None) -> int:
-    """`python -m stream_jobs.bridge`."""
-    parser = argparse.ArgumentParser(prog="edgewater bridge run", description="carry batches from MQTT into the log")
-    add_options_to(parser)
-    try:
-        return run(parser.parse_args(arguments))
-    except StopError as error:
-        print(f"edgewater: {escaped_lines(str(error))}", file=sys.stderr)
-        return 1

@@ -26,7 +26,7 @@ from stream_jobs.worker.settings import WorkerSettings
 if TYPE_CHECKING:
     from stream_jobs.jobs.job import Job
 
-__all__ = ["add_options_to", "main", "run", "run_settings"]
+__all__ = ["add_options_to", "run", "run_settings"]
 
 _NEEDED = ("faust", "deltalake", "pyarrow")
 """Looked for at once: they are imported only when the log has its topics."""
@@ -80,10 +80,3 @@ def run_settings(
     logging.shutdown()
     sys.stdout.flush()
     os._exit(status)
-
-
-def main(arguments: list[str] | None = None) -> int:
-    """`python -m stream_jobs.worker`."""
-    parser = argparse.ArgumentParser(prog="edgewater worker run", description="write the log's batches to the lake")
-    add_options_to(parser)
-    return run(parser.parse_args(arguments))

@@ -1,5 +1,4 @@
-"""The embedded log as a process for tests: `python -m edgewater_server.log_server` on a free port, which a
-restart keeps.
+"""The embedded log as a process for tests: `edgewater log run` on a free port, which a restart keeps.
 
 **Delivery**: ended by its process id with the `with` block. **Bounds**: each wait has a deadline.
 """
@@ -11,7 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from tests.kit.processes import Product, python_module
+from tests.kit.processes import Product, edgewater
 from tests.kit.wait import until
 
 __all__ = ["LogServer"]
@@ -30,7 +29,7 @@ class LogServer:
     def _command(self) -> list[str]:
         options = {"dir": self.directory / "log", "run_dir": self.run_dir, "port": self.port, **self._settings}
         flags = [part for name, value in options.items() for part in (f"--{name.replace('_', '-')}", str(value))]
-        return python_module("edgewater_server.log_server", *flags)
+        return edgewater("log", "run", *flags)
 
     @property
     def product(self) -> Product:

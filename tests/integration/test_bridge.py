@@ -20,7 +20,7 @@ from stream_jobs.checkpoints.records import decode_checkpoint
 from stream_jobs.checkpoints.restore import header_of
 from stream_jobs.kafka_client import LogClient
 from tests.kit.bridge_device import ScriptedDevice
-from tests.kit.processes import Product, python_module
+from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services
 from tests.kit.wait import DEADLINE_S, until
 
@@ -29,8 +29,8 @@ PARTITIONS = 2
 
 def _bridge(services: Services, name: str = "bridge", *options: str, crash: str = "") -> Product:
     run_dir = services.directory / "run"
-    command = python_module(
-        "stream_jobs.bridge", "--mqtt", services.mqtt_url, "--bootstrap-servers", services.bootstrap_servers,
+    command = edgewater(
+        "bridge", "run", "--mqtt", services.mqtt_url, "--bootstrap-servers", services.bootstrap_servers,
         "--run-dir", run_dir, "--name", name, "--partitions", str(PARTITIONS), "--delivery-timeout-s", "3", *options,
     )  # fmt: skip
     return Product(run_dir, name, command, environment={"EDGEWATER_CRASH_POINT": crash} if crash else {})
@@ -233,6 +233,6 @@ def test_without_log_or_broker_the_bridge_waits_and_says_so(services: Services) 
 
 def test_the_run_directory_is_optional_and_settings_are_checked(tmp_path: Path) -> None:
     """A wrong option ends with status 1 and a line that says what to write."""
-    bridge = Product(tmp_path, "bridge", python_module("stream_jobs.bridge", "--shards", "300")).start()
+    bridge = Product(tmp_path, "bridge", edgewater("bridge", "run", "--shards", "300")).start()
     assert bridge.wait() == 1
     assert "shards is '300'" in bridge.tail()

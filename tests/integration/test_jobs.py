@@ -17,7 +17,7 @@ from edgewater.protocol.dead_letter_records import encode_dead_letter
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, batch_topic
 from tests.kit.bridge_device import ScriptedDevice
-from tests.kit.processes import Product, edgewater, python_module
+from tests.kit.processes import Product, edgewater
 from tests.kit.services import embedded_services
 from tests.kit.wait import until
 from tests.kit.worker_chain import Chain
@@ -136,12 +136,12 @@ def test_what_a_bridge_cannot_read_is_in_the_lake(tmp_path: Path) -> None:
     between such payloads land."""
     with embedded_services(tmp_path) as services:
         run_dir = services.directory / "run"
-        bridge = python_module(
-            "stream_jobs.bridge", "--mqtt", services.mqtt_url, "--bootstrap-servers", services.bootstrap_servers,
+        bridge = edgewater(
+            "bridge", "run", "--mqtt", services.mqtt_url, "--bootstrap-servers", services.bootstrap_servers,
             "--run-dir", run_dir, "--partitions", "2",
         )  # fmt: skip
-        worker = python_module(
-            "stream_jobs.worker", "--bootstrap-servers", services.bootstrap_servers, "--lake", tmp_path / "lake",
+        worker = edgewater(
+            "worker", "run", "--bootstrap-servers", services.bootstrap_servers, "--lake", tmp_path / "lake",
             "--run-dir", run_dir, "--commit-interval-s", "0.1", "--held-s", "0",
         )  # fmt: skip
         with Product(run_dir, "bridge", bridge), Product(run_dir, "worker", worker) as landing:

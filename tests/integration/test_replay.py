@@ -23,7 +23,7 @@ from edgewater.protocol.wire import decode_header
 from stream_jobs.kafka_client import LogClient
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.ports import free_port
-from tests.kit.processes import ROOT, Product, edgewater, python_module
+from tests.kit.processes import ROOT, Product, edgewater
 from tests.kit.replay_world import Reading, columns_of, readings_of
 from tests.kit.services import Services
 from tests.kit.wait import DEADLINE_S, until
@@ -196,8 +196,8 @@ def test_kills_at_random_moments(tmp_path: Path, embedded_mqtt: Any, responder: 
 def bridge_of(services: Services) -> Iterator[Product]:
     """The bridge between a broker and a log."""
     run_dir = services.directory / "run"
-    command = python_module(
-        "stream_jobs.bridge", "--mqtt", services.mqtt_url, "--bootstrap-servers", services.bootstrap_servers,
+    command = edgewater(
+        "bridge", "run", "--mqtt", services.mqtt_url, "--bootstrap-servers", services.bootstrap_servers,
         "--run-dir", run_dir, "--name", "bridge", "--partitions", "2",
     )  # fmt: skip
     with Product(run_dir, "bridge", command) as bridge:

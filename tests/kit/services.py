@@ -19,7 +19,7 @@ from typing import Any, Protocol, Self
 
 from .mosquitto import Mosquitto
 from .ports import free_port
-from .processes import Product, edgewater, python_module
+from .processes import Product, edgewater
 from .required import requires
 from .wait import DEADLINE_S
 
@@ -124,8 +124,9 @@ class EmbeddedLog(ProductServer):
 
     def command(self, port: int) -> list[str]:
         """The command line that serves at `port` (0: any)."""
-        return python_module(
-            "edgewater_server.log_server",
+        return edgewater(
+            "log",
+            "run",
             "--dir",
             self.directory,
             "--port",

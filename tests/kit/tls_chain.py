@@ -11,7 +11,7 @@ from pathlib import Path
 from .bridge_device import ScriptedDevice
 from .certificates import Authority
 from .lake_rows import landed_rows
-from .processes import Product, python_module
+from .processes import Product, edgewater
 from .wait import DEADLINE_S, until
 from .worker_world import readings_message
 
@@ -39,12 +39,12 @@ def landed(
 ) -> int:  # fmt: skip
     """Rows in the lake after a device (which connects with `tls`) has sent `batches`, all of them acknowledged."""
     run_dir, place = directory / "run", directory / "lake"
-    bridge = python_module(
-        "stream_jobs.bridge", "--mqtt", mqtt_url, "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir,
+    bridge = edgewater(
+        "bridge", "run", "--mqtt", mqtt_url, "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir,
         "--identity", own["bridge"], "--partitions", "2",
     )  # fmt: skip
-    worker = python_module(
-        "stream_jobs.worker", "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir, "--lake", place,
+    worker = edgewater(
+        "worker", "run", "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir, "--lake", place,
         "--identity", own["worker"], "--commit-interval-s", "0.1", "--session-timeout-s", "6",
     )  # fmt: skip
 

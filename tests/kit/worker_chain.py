@@ -18,7 +18,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
 from tests.kit.lake_rows import landed_rows
-from tests.kit.processes import Product, python_module
+from tests.kit.processes import Product, edgewater
 from tests.kit.services import EmbeddedLog
 from tests.kit.wait import DEADLINE_S, until
 from tests.kit.worker_world import expected_rows, readings_message
@@ -53,7 +53,7 @@ class Chain:
         }  # fmt: skip
         options |= {} if job is None else {"job": job}
         flags = [str(part) for option, value in options.items() for part in (f"--{option}", value)]
-        command = python_module("stream_jobs.worker", *flags)
+        command = edgewater("worker", "run", *flags)
         return Product(self.run_dir, name, command, environment=environment)
 
     def send(self, message: bytes, device: str) -> None:

@@ -17,7 +17,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.columns import Column, dictionary, floats, strings, timestamps
 from edgewater.protocol.topics import LOG_BATCHES, batch_topic
 from tests.kit.bridge_device import ScriptedDevice
-from tests.kit.processes import Product, python_module
+from tests.kit.processes import Product, edgewater
 from tests.kit.services import embedded_services
 from tests.kit.wait import until
 
@@ -107,9 +107,9 @@ def test_poison_lands_right_or_is_a_dead_letter(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         run_dir = services.directory / "run"
         address = ("--bootstrap-servers", services.bootstrap_servers, "--run-dir", str(run_dir))
-        bridge = python_module("stream_jobs.bridge", "--mqtt", services.mqtt_url, *address, "--partitions", "2")
+        bridge = edgewater("bridge", "run", "--mqtt", services.mqtt_url, *address, "--partitions", "2")
         target = tmp_path / "lake"
-        worker = python_module("stream_jobs.worker", "--lake", target, *address, "--commit-interval-s", "0.1")
+        worker = edgewater("worker", "run", "--lake", target, *address, "--commit-interval-s", "0.1")
         with Product(run_dir, "bridge", bridge), Product(run_dir, "worker", worker) as landing:
             landing.ready()
             with Poisoner(services.mqtt_url) as device:

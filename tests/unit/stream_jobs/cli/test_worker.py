@@ -12,7 +12,6 @@ from kafka.errors import KafkaError
 
 from edgewater.errors import EdgewaterError, SettingsError, StopError
 from edgewater.settings.loading import flags_from, load
-from stream_jobs.cli import worker
 from stream_jobs.cli.service_commands import add_worker_commands
 from stream_jobs.worker import process as worker_process
 from stream_jobs.worker.library_logs import OneLine
@@ -120,11 +119,3 @@ def test_a_fault_of_edgewater_has_a_status_of_its_own(
     monkeypatch.setattr(process, "_parts", lambda: (taker._service, source, taker, None, None, None))
     monkeypatch.setattr(process, "_watch_orphans", lambda _: asyncio.Event().wait())
     assert asyncio.run(process.run()) == status
-
-
-def test_the_module_takes_what_the_command_takes(capsys: pytest.CaptureFixture[str]) -> None:
-    """`python -m stream_jobs.worker` is `edgewater worker run`."""
-    with pytest.raises(SystemExit) as ended:
-        worker.main(["--help"])
-    assert ended.value.code == 0
-    assert "--lake" in capsys.readouterr().out
