@@ -43,4 +43,4 @@ def rehearse() -> None:
             frames.encode(batch)
         work.close()
         sys.path[:] = path
-        del sys.modules["rehearsed"]
+        del sys.modules[file.stem]
