@@ -200,11 +200,13 @@ class Commits:
         return self._coordinator.view(lambda log_state: dict(log_state.chains))
 
     def pinned(self) -> Pinned:
-        """The lake as it is now, to be copied."""
-        from lake.backup import Pinned
-        from lake.user_transactions.commit import settled
+        """Capture the lake's current state, so that it can be copied.
 
-        settled(self)
+        Call `commit_pending_rows()` of `user_transactions/commit.py` first, so that the copy includes the rows that
+        workers have not committed yet.
+        """
+        from lake.backup import Pinned
+
         self.close()  # or the copy would have us for its leader
         return Pinned.of(self._storage, self._coordinator)
 

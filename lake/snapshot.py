@@ -22,7 +22,7 @@ from edgewater.errors import RejectError, quoted
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.schema import KNOWN_TABLES, arrow_schema, defined_columns, known_columns
+from lake.tables.schema import JOB_TABLES, KNOWN_TABLES, arrow_schema, defined_columns, known_columns
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
 __all__ = ["FilesAt", "Snapshot", "Table", "TableAt", "moment", "sort_newest_first"]
 
-JOB_TABLES, JOB_MEMORY = "job_tables", "job_memory"
-"""What jobs keep: the texts of their queries, and what their steps remember."""
 _REGISTER = re.compile(r"\b(devices|device_readings)\b")
 WIDE = "wide"
 """A view of a row for each device and time: see `query/wide.py`. A table of that name hides it."""
@@ -225,9 +223,9 @@ class Snapshot:
             relations[READINGS] = replace(relations[READINGS], names=lambda: self._names(READINGS))
         registered = []
         if register:
-            from lake.devices.registry import views_over
+            from lake.devices.registry_tables import DEVICES, views_over
 
-            registered = views_over(self)
+            registered = views_over(self.tables, self.stored_columns(DEVICES), self.devices())
         return [*relations.values(), *registered, *(self._asked(each) for each in saved)]
 
     @staticmethod

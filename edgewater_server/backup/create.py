@@ -25,6 +25,7 @@ from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater_server.log_server.backup import copy_log
 from lake.backup import CopiedFiles, EarlierCopy, GoneError, find_damage
 from lake.commits import open_commits
+from lake.user_transactions.commit import settled
 
 from .folder import StackIdentity, delete_backup, is_backup, publish_backup, read_backups, working_folder
 from .manifest import FORMAT, MANIFEST, VERSION, Manifest, format_problems, list_contents, read_manifest, write_manifest
@@ -168,6 +169,7 @@ def _copy_tables_and_log(
         for name in ("lake", "log"):
             shutil.rmtree(target / name, ignore_errors=True)
         with open_commits(stack.lake) as commits:
+            settled(commits)
             pinned = commits.pinned()
         try:
             pinned.copy_states(target / "lake")

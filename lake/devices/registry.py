@@ -25,13 +25,10 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quoted
-from lake.tables.schema import FOLD, columns_of
-from lake.tables.sql_quoting import identifier, literal
-from lake.transaction_log.records import Column
+from lake.devices.registry_tables import ALL, DEVICES, LIMITS, PLAIN, devices_schema, get_labels, limits_schema
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from lake.query.relations import Relation
     from lake.snapshot import Snapshot
 
 __all__ = [
@@ -43,45 +40,13 @@ __all__ = [
     "register_version",
     "registered",
     "registered_names",
-    "views_over",
     "with_units",
 ]
 
-DEVICES, LIMITS = "edgewater_devices", "edgewater_limits"
-PLAIN = ("name", "site", "owner", "position", "expected")
-OF_READING = ("unit", "low", "high")
-ALL = "*"
-"""In place of a device: whatever device has the reading."""
 LABELS_MAX = 100
 _ANSWERS = {"yes": "yes", "true": "yes", "1": "yes", "no": "no", "false": "no", "0": "no"}
-_SEEN = "edgewater_seen"
 _LABEL = re.compile(r"label\.([a-z][a-z0-9_]{0,40})")
 _READING = re.compile(r"(.{1,128})\.(unit|low|high)", re.DOTALL)
-
-
-def _column(name: str, kind: pa.DataType, fold: str) -> pa.Field:
-    return pa.field(name, kind, metadata={FOLD: fold.encode()})
-
-
-def _last(names: Iterable[str]) -> list[pa.Field]:
-    return [_column(name, pa.string(), "last(changed_at)") for name in names]
-
-
-_CHANGED = _column("changed_at", pa.timestamp("us", tz="UTC"), "max")
-
-
-def devices_schema(labels: Iterable[str] = ()) -> pa.Schema:
-    """Of `edgewater_devices` with these labels."""
-    return pa.schema(
-        [_column("device", pa.string(), "key"), _CHANGED, *_last([*PLAIN, *(f"label_{n}" for n in labels)])]
-    )
-
-
-def limits_schema() -> pa.Schema:
-    """Of `edgewater_limits`; numbers are texts, so that an empty one clears."""
-    return pa.schema(
-        [_column("device", pa.string(), "key"), _column("reading", pa.string(), "key"), _CHANGED, *_last(OF_READING)]
-    )
 
 
 @dataclass(slots=True)
@@ -188,8 +153,7 @@ def change(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetim
 
 
 def _labels(snapshot: Snapshot) -> set[str]:
-    columns = snapshot.columns(DEVICES) if DEVICES in snapshot.tables else ()
-    return {column.name.removeprefix("label_") for column in columns if column.name.startswith("label_")}
+    return get_labels(snapshot.stored_columns(DEVICES))
 
 
 def _check_limit(key: str, what: str, value: str) -> None:
@@ -216,40 +180,4 @@ def _meant(key: str, labels: Iterable[str]) -> str:
         f"did you mean {near[0]}?"
         if near
         else (f"set {', '.join(PLAIN)}, label.NAME, or of a reading its unit, low or high: temperature.unit=°C")
-    )
-
-
-def views_over(snapshot: Snapshot) -> list[Relation]:
-    """The views `devices` and `device_readings`, where no table has their names, and what they need besides the
-    snapshot's own tables."""
-    from lake.query.engine import Relation
-
-    empty = [(DEVICES, devices_schema()), (LIMITS, limits_schema())]
-    relations = [
-        Relation(table, columns_of(schema, table), []) for table, schema in empty if table not in snapshot.tables
-    ]
-    seen = pa.table({"device": pa.array(snapshot.devices(), pa.string())})
-    relations.append(Relation(_SEEN, (Column("device", "string"),), None, rows=seen))
-    views = {"devices": _devices_sql(_labels(snapshot)), "device_readings": _readings_sql()}
-    free = [(name, sql) for name, sql in views.items() if name not in snapshot.tables]
-    return relations + [Relation(name, (), None, select=sql) for name, sql in free]
-
-
-def _devices_sql(labels: Iterable[str]) -> str:
-    plain = ", ".join(f"nullif(r.{name}, '') AS {name}" for name in PLAIN[1:])
-    struct = ", ".join(f"{literal(name)}: nullif(r.{identifier(f'label_{name}')}, '')" for name in sorted(labels))
-    label = f", {{{struct}}} AS label" if struct else ""
-    return (
-        f"SELECT device, coalesce(nullif(r.name, ''), device) AS name, {plain}{label} "  # noqa: S608 - names are quoted
-        f"FROM {_SEEN} FULL JOIN {DEVICES} r USING (device)"
-    )
-
-
-def _readings_sql() -> str:
-    return (
-        "SELECT r.*, d.* EXCLUDE (device, name), d.name AS device_name, "  # noqa: S608 - constants
-        "coalesce(nullif(own.unit, ''), nullif(every.unit, '')) AS unit "
-        "FROM readings r LEFT JOIN devices d USING (device) "
-        f"LEFT JOIN {LIMITS} own ON own.device = r.device AND own.reading = r.name "
-        f"LEFT JOIN {LIMITS} every ON every.device = '{ALL}' AND every.reading = r.name"
     )

@@ -25,9 +25,9 @@ from edgewater.errors import LimitError, RejectError, quoted
 from edgewater.limits import MIB
 from lake.query.connection_cache import database, leaves_nothing, own_cursor
 from lake.query.deadline import Deadline
+from lake.query.macros import MACROS, uses_windows
 from lake.query.relations import Relation, dataset_name, pattern, rows_name, views_of
 from lake.query.result import Result
-from lake.query.saved_queries import MACROS, uses_windows
 from lake.tables.sql_quoting import identifier as _name
 from lake.tables.sql_quoting import literal as _text
 

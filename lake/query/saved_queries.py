@@ -25,11 +25,10 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quoted
 from lake.query.syntax_tree import nodes_of
-from lake.snapshot import JOB_TABLES
+from lake.tables.schema import JOB_TABLES
 
 __all__ = [
     "JOB_TABLES",
-    "MACROS",
     "SCHEMA",
     "TEXT_MAX",
     "SavedQuery",
@@ -39,7 +38,6 @@ __all__ = [
     "read_by",
     "saved_in",
     "tree_of",
-    "uses_windows",
     "wanted_by",
 ]
 
@@ -48,23 +46,6 @@ _TREES_KEPT = 256
 SCHEMA = pa.schema([(name, pa.string()) for name in ("name", "query", "job", "reads")])
 """Of `job_tables`; `reads` has names with commas between them."""
 
-MACROS = (
-    """CREATE MACRO hop(rows, every, length) AS TABLE
-    SELECT *, unnest(generate_series(
-        time_bucket(every, ts - length) + every, time_bucket(every, ts), every)) AS window_start
-    FROM query_table(rows)""",
-    """CREATE MACRO session(rows, gap, key) AS TABLE
-    SELECT * EXCLUDE (edgewater_begins, edgewater_run),
-        min(ts) OVER (PARTITION BY key, edgewater_run) AS window_start
-    FROM (SELECT *, sum(edgewater_begins) OVER (PARTITION BY key ORDER BY ts) AS edgewater_run
-        FROM (SELECT *, coalesce(ts - lag(ts) OVER (PARTITION BY key ORDER BY ts) > gap, true)::INT AS edgewater_begins
-            FROM query_table(rows)))""",
-    "CREATE MACRO approx_percentile(value, share) AS quantile_disc(value, share)",
-    """CREATE MACRO mean_of(reading, length, ago := '0s', minutes := 'readings_1m_partials') AS TABLE
-    SELECT device, sum(sum) / sum(count) AS mean FROM query_table(minutes) WHERE name = reading
-        AND minute >= now() - ago::INTERVAL - length::INTERVAL AND minute < now() - ago::INTERVAL GROUP BY device""",
-)
-_WINDOWS = re.compile(r"\b(hop|session|approx_percentile|mean_of)\s*\(", re.IGNORECASE)
 _EACH_TIME = {
     "now",
     "random",
@@ -98,11 +79,6 @@ class SavedQuery:
     query: str
     job: str
     reads: tuple[str, ...] = ()
-
-
-def uses_windows(texts: Sequence[str]) -> bool:
-    """Whether one of the queries needs MACROS."""
-    return any(_WINDOWS.search(text) for text in texts)
 
 
 def wanted_by(sql: str, saved: Mapping[str, SavedQuery]) -> list[SavedQuery]:

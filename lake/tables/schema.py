@@ -29,6 +29,8 @@ __all__ = [
     "COLUMNS_MAX",
     "DEAD_LETTERS",
     "FOLD",
+    "JOB_MEMORY",
+    "JOB_TABLES",
     "KNOWN_TABLES",
     "READINGS",
     "READINGS_1M",
@@ -154,6 +156,11 @@ SKIPPED = pa.schema(
 
 CLOCK_CORRECTIONS = pa.schema([("ts", _TIMESTAMP), ("clock", pa.string()), ("shift_us", pa.int64()), *_PROVENANCE])
 """By how much the `ts` of rows were wrong that have `clock` as their `unset_clock`."""
+
+JOB_TABLES = "job_tables"
+"""The name of the table in which jobs save their SQL views."""
+JOB_MEMORY = "job_memory"
+"""The name of the table in which jobs store the state of their stateful steps."""
 
 KNOWN_TABLES: dict[str, pa.Schema] = {
     "readings": READINGS,

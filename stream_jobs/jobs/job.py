@@ -51,9 +51,9 @@ from edgewater.errors import EdgewaterError, RejectError, quoted
 from edgewater.protocol import streams
 from edgewater.protocol.names import check_stream
 from edgewater.text.editor_encodings import decoded
-from lake.snapshot import JOB_MEMORY, JOB_TABLES, WIDE
+from lake.snapshot import WIDE
 from lake.stores.paths import check_table_name
-from lake.tables.schema import KNOWN_TABLES
+from lake.tables.schema import JOB_MEMORY, JOB_TABLES, KNOWN_TABLES
 
 from .append_buffer import Appends, Check, Rows
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns

@@ -118,7 +118,7 @@ def keep_queries(lake: Commits, job: Job) -> None:
     import pyarrow as pa
 
     from lake.query.saved_queries import SCHEMA, read_by
-    from lake.snapshot import JOB_TABLES
+    from lake.tables.schema import JOB_TABLES
     from lake.user_transactions.transaction import transact
 
     snapshot = lake.snapshot()

@@ -14,8 +14,8 @@ import pyarrow.compute as pc
 
 from edgewater.errors import FencedError, RetryError
 from lake.commits import Commits
-from lake.snapshot import JOB_MEMORY, Snapshot
-from lake.tables.schema import FOLD
+from lake.snapshot import Snapshot
+from lake.tables.schema import FOLD, JOB_MEMORY
 from lake.tables.staging import Link, Removal
 
 __all__ = ["ALARMS_JOB", "GONE", "Entries", "StoredMemory", "remembering"]

@@ -162,7 +162,7 @@ def test_backup_finds_no_damage_in_any_state_of_a_healthy_lake(run: Command, mon
         here.maintain()
         check()
         # Another process commits between the backup's own publication and the moment that it copies.
-        monkeypatch.setattr("lake.user_transactions.commit.settled", lambda _: None)
+        monkeypatch.setattr("edgewater_server.backup.create.settled", lambda _: None)
     with open_commits(DATA / "lake") as commits:
         commits.commit(commits.prepare({"t": pa.table({"x": [100.0]}), "unpublished": pa.table({"x": [1]})}))
     check()

@@ -1,0 +1,31 @@
+"""SQL macros that Edgewater adds to DuckDB: `hop`, `session`, `approx_percentile` and `mean_of`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+__all__ = ["MACROS", "uses_windows"]
+
+MACROS = (
+    """CREATE MACRO hop(rows, every, length) AS TABLE
+    SELECT *, unnest(generate_series(
+        time_bucket(every, ts - length) + every, time_bucket(every, ts), every)) AS window_start
+    FROM query_table(rows)""",
+    """CREATE MACRO session(rows, gap, key) AS TABLE
+    SELECT * EXCLUDE (edgewater_begins, edgewater_run),
+        min(ts) OVER (PARTITION BY key, edgewater_run) AS window_start
+    FROM (SELECT *, sum(edgewater_begins) OVER (PARTITION BY key ORDER BY ts) AS edgewater_run
+        FROM (SELECT *, coalesce(ts - lag(ts) OVER (PARTITION BY key ORDER BY ts) > gap, true)::INT AS edgewater_begins
+            FROM query_table(rows)))""",
+    "CREATE MACRO approx_percentile(value, share) AS quantile_disc(value, share)",
+    """CREATE MACRO mean_of(reading, length, ago := '0s', minutes := 'readings_1m_partials') AS TABLE
+    SELECT device, sum(sum) / sum(count) AS mean FROM query_table(minutes) WHERE name = reading
+        AND minute >= now() - ago::INTERVAL - length::INTERVAL AND minute < now() - ago::INTERVAL GROUP BY device""",
+)
+_WINDOWS = re.compile(r"\b(hop|session|approx_percentile|mean_of)\s*\(", re.IGNORECASE)
+
+
+def uses_windows(texts: Sequence[str]) -> bool:
+    """Return True if any of the queries calls one of the `MACROS`."""
+    return any(_WINDOWS.search(text) for text in texts)
