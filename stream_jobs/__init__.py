@@ -1,7 +1,7 @@
-"""The cloud side: the bridge from MQTT into the log, the embedded log, and the workers that write it to the lake.
+"""Move data from MQTT to the lake: the bridge, mappings, jobs and the workers that run them.
 
-A job file needs `Job`, its test `stream_jobs.testing.JobKit`. What is exported is loaded at first use, so that the
-command line can describe itself without pyarrow.
+A job file imports `Job`, and its test imports `stream_jobs.testing.JobKit`. `Job` is loaded on first use, so that the
+command line can print its help without importing pyarrow.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Where the log of a directory is, as the status file of what runs there says: Apache Kafka's or the embedded log's.
+"""Find the address of the message log (Apache Kafka or the embedded log) from the status files of a data directory.
 
-**Delivery**: none; an address may be old, then nobody answers there. **Bounds**: two small files are read."""
+A status file may be stale, in which case nothing listens at the address that it gives.
+"""
 
 from __future__ import annotations
 
@@ -16,26 +17,29 @@ BOOTSTRAP_DEFAULT = "127.0.0.1:9092"
 
 
 def add_log_options(parser: argparse.ArgumentParser, dir_help: str) -> None:
-    """`--bootstrap-servers`, `--identity` and `--dir`: where the log is, and who asks it."""
+    """Add `--bootstrap-servers`, `--identity` and `--dir`, which say how to connect to the message log."""
     parser.add_argument(
         "--bootstrap-servers",
         default="",
         metavar="HOST:PORT,...",
-        help=f"the log (default: that of --dir, or {BOOTSTRAP_DEFAULT})",
+        help=f"address of the message log (default: the log that runs in --dir, or {BOOTSTRAP_DEFAULT})",
     )
     parser.add_argument(
         "--identity",
         default="",
         metavar="DIR",
-        help="folder with a key, certificate and authorities, for a log that speaks TLS",
+        help="folder with the key, certificate and CA certificates, for a log that uses TLS",
     )
     parser.add_argument("--dir", type=Path, default=None, metavar="DIR", help=dir_help)
 
 
-def servers_of(text: str, directory: Path | None) -> str:
-    """Bootstrap servers: `text` if given, else those of `directory`, else the default. StopError: none runs there."""
-    if text or directory is None:
-        return text or BOOTSTRAP_DEFAULT
+def servers_of(servers: str, directory: Path | None) -> str:
+    """Return `servers` if it is given, otherwise the servers of the log in `directory`, otherwise the default.
+
+    Raise StopError if `directory` has no status file with an address.
+    """
+    if servers or directory is None:
+        return servers or BOOTSTRAP_DEFAULT
     kafka = read_status(directory / "run", "kafka") or {}
     if kafka.get("bootstrap_servers"):
         return str(kafka["bootstrap_servers"])

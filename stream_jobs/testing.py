@@ -1,15 +1,4 @@
-"""The test kit of jobs: rows in, tables and dead letters out, without a log or a lake.
-
-    kit = JobKit("alarms.py")                       # or the job itself
-    kit.feed("readings", [{"name": "temp", "value": 95.5, "device": "pi-2"}])
-    assert kit.tables["alarms"].to_pylist() == [...]
-    assert kit.dead_letters == []
-    kit.assert_any_cut("readings", [...])           # the same rows however they are cut into batches
-
-`feed` runs the very steps that a worker runs, checks results against the tables as a lake would, and fills in what a
-test does not care about: a row is then of device `device-1`, the batches are numbered, and `ts` counts seconds
-from 2026-01-01 UTC.
-"""
+"""Test a job without a message log or a lake: feed it rows, then inspect its tables and dead letters."""
 
 from __future__ import annotations
 
@@ -38,7 +27,7 @@ from .jobs.queries import answers
 __all__ = ["DeadLetter", "JobKit"]
 
 FIRST_TS_US = 1_767_225_600_000_000
-"""2026-01-01 UTC."""
+"""The default timestamp of the first row: 2026-01-01 00:00 UTC."""
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
 _TEXT = pa.dictionary(pa.int32(), pa.string())
 _PROVENANCE_TYPES = {
@@ -55,12 +44,18 @@ _PROVENANCE_TYPES = {
 _SENT_TYPES = (_TIMESTAMP, pa.float64(), pa.int64(), pa.bool_(), pa.string())
 
 Given = Any
-"""A pyarrow Table, or a list of mappings column -> value."""
+"""A pyarrow Table, or a list of mappings from column name to value."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A batch for which a step failed: `reason` is what the lake's dead letter would say, `rows` are the batch."""
+    """A batch for which a step failed.
+
+    Attributes:
+        step: The name of the step.
+        reason: The reason that the dead letter would have in the lake.
+        rows: The batch, as a pyarrow Table. For a stateful step, this is the single row that failed.
+    """
 
     step: str
     reason: str
@@ -68,17 +63,43 @@ class DeadLetter:
 
 
 class _Tables(dict[str, Any]):
-    """Table name -> its rows; a table that has none is empty."""
+    """Maps table names to rows. Looking up a table that has no rows yet returns an empty table."""
 
     def __missing__(self, key: str) -> Any:
         return pa.table({})
 
 
 class JobKit:
-    """Runs the steps of a job on the rows it is fed."""
+    """Run a job in memory, for tests.
+
+    The kit runs the same steps as a worker and checks their results against the tables' schemas as the lake does.
+
+    Args:
+        job: A `Job`, or the path of a job file.
+
+    Attributes:
+        tables: The job's output so far, as pyarrow Tables by name. A table without rows is empty.
+        dead_letters: A `DeadLetter` for each batch for which a step failed.
+
+    Raises:
+        StopError: The job file is invalid. The message is the one that `edgewater jobs check` prints.
+
+    Example:
+        >>> from edgewater import Job
+        >>> from edgewater.testing import JobKit
+        >>> job = Job("stats")
+        >>> job.sql("peaks", "SELECT device, max(value) AS peak FROM readings GROUP BY device")
+        >>> kit = JobKit(job)
+        >>> rows = [{"name": "temp", "value": 20.0}, {"name": "temp", "value": 95.5}]
+        >>> kit.feed("readings", rows)
+        >>> kit.tables["peaks"].to_pylist()
+        [{'device': 'device-1', 'peak': 95.5}]
+        >>> kit.dead_letters
+        []
+        >>> kit.assert_any_cut("readings", rows)
+    """
 
     def __init__(self, job: Job | Path | str) -> None:
-        """`job`: a Job or a job file's path. StopError as `edgewater jobs check` has it."""
         self.job = job if isinstance(job, Job) else load_job(job)
         self.tables: dict[str, Any] = _Tables()
         self._fed: dict[str, list[Any]] = {}
@@ -87,25 +108,35 @@ class JobKit:
         self._seqs = itertools.count(1)
 
     def feed(self, stream: str, rows: Given) -> None:
-        """Run the steps of `stream` on `rows`. RejectError: no device could send them.
+        """Run the job on `rows`, and update `tables` and `dead_letters`.
 
-        Rows that follow each other with the same device, epoch and seq are one batch.
+        Columns that the test leaves out get defaults: the device is `device-1`, each call is a new batch, and `ts`
+        counts seconds from 2026-01-01 UTC. Consecutive rows with the same device, epoch and seq form one batch.
+
+        Args:
+            stream: The name of the stream that the rows belong to.
+            rows: A pyarrow Table, or a list of dicts from column name to value.
+
+        Raises:
+            RejectError: No device could send these rows, or they do not have the stream's declared columns.
         """
         table = self._complete(stream, rows)
         if not table.num_rows:
             return
         if self.job.queries or self.job.keyed:
             self._fed.setdefault(stream.lower(), []).append(table)
-        starts = _starts(table)
-        counts = [after - first for first, after in itertools.pairwise([*starts, table.num_rows])]
-        output = run_steps(self.job, stream, table, counts, self._check)
+        batch_starts = _starts(table)
+        batch_sizes = [after - first for first, after in itertools.pairwise([*batch_starts, table.num_rows])]
+        output = run_steps(self.job, stream, table, batch_sizes, self._check)
         for name, parts in output.appends.items():
-            # As a reader gets them: text is text, whether it was stored as a dictionary or not.
+            # Readers get plain strings, whether or not a column was stored as a dictionary.
             plain = joined(parts).cast(arrow_schema(self._known[name]))
             before = [fitted(self.tables[name], self._known[name], name)] if name in self.tables else []
             self.tables[name] = joined([*before, plain])
         self.dead_letters += [
-            DeadLetter(failure.step, failure.reason, table.slice(starts[failure.batch], counts[failure.batch]))
+            DeadLetter(
+                failure.step, failure.reason, table.slice(batch_starts[failure.batch], batch_sizes[failure.batch])
+            )
             for failure in output.failures
         ]
         for step in self.job.keyed:
@@ -115,42 +146,54 @@ class JobKit:
             self.tables.update(answers(self.job, self._read()))
 
     def _remember(self, step: KeyedStep) -> None:
-        """What a step with a memory gives for all rows that came, in the order of their time."""
-        places = [("ts", "ascending"), *((name, "ascending") for name in ("device", "epoch", "seq", "row"))]
+        """Recompute the results of a stateful step from all rows fed so far, in time order."""
+        sort_keys = [("ts", "ascending"), *((name, "ascending") for name in ("device", "epoch", "seq", "row"))]
         rows = joined(self._fed[step.stream.lower()])
         plain = rows.cast(pa.schema([(f.name, f.type.value_type if f.type == _TEXT else f.type) for f in rows.schema]))
-        found = Found()
-        Memory(step).feed(plain.sort_by(places).to_pylist(), found)
+        output = Found()
+        Memory(step).feed(plain.sort_by(sort_keys).to_pylist(), output)
         for table in step.tables:
-            self.tables[table] = table_of(found.results.get(table, []))
-        self.dead_letters = [each for each in self.dead_letters if each.step != step.name]
+            self.tables[table] = table_of(output.results.get(table, []))
+        self.dead_letters = [letter for letter in self.dead_letters if letter.step != step.name]
         self.dead_letters += [
-            DeadLetter(step.name, why, pa.Table.from_pylist([dict(row)])) for row, why in found.failures
+            DeadLetter(step.name, reason, pa.Table.from_pylist([dict(row)])) for row, reason in output.failures
         ]
 
     def _read(self) -> dict[str, Any]:
-        """What the job's queries may read: Edgewater's own tables, the streams, and what the job's steps wrote."""
-        found = {name: schema.empty_table() for name, schema in KNOWN_TABLES.items()}
+        """Return the tables that the job's queries can read: built-in tables, streams and the output of steps."""
+        tables = {name: schema.empty_table() for name, schema in KNOWN_TABLES.items()}
         for name, parts in self._fed.items():
-            found[name] = joined(parts)
+            tables[name] = joined(parts)
         if "readings" in self._fed:
-            found["readings_1m"] = partials_from(found["readings"])
-        return found | {name: rows for name, rows in self.tables.items() if name not in self.job.queries}
+            tables["readings_1m"] = partials_from(tables["readings"])
+        return tables | {name: rows for name, rows in self.tables.items() if name not in self.job.queries}
 
     def assert_any_cut(self, stream: str, rows: Given) -> None:
-        """AssertionError when feeding `rows` in two parts, cut anywhere, gives other rows than feeding them at once.
+        """Assert that the job's results do not depend on where `rows` are split into batches.
 
-        Each part is a batch of its own; what was fed before does not count.
+        The rows are fed in two batches, for every possible split, and the results are compared with those of a single
+        batch. If the job has only queries and stateful steps, the two batches are also fed in reverse order, to
+        simulate late data. Rows that were fed to this kit earlier play no part.
+
+        Args:
+            stream: The name of the stream that the rows belong to.
+            rows: A pyarrow Table, or a list of dicts from column name to value.
+
+        Raises:
+            AssertionError: The results differ, or a step fails.
+            RejectError: The rows are invalid, as for `feed()`.
         """
         table = self._complete(stream, rows)
-        whole = self._of_parts(stream, [table])
-        for at in range(1, table.num_rows):
-            parts = [table.slice(0, at), table.slice(at)]
-            found = self._of_parts(stream, parts)
-            assert found == whole, f"cut before row {at} the tables are {found}, in one piece {whole}"
-            if not self.job.steps:  # queries, and steps with a memory
+        expected = self._of_parts(stream, [table])
+        for split_at in range(1, table.num_rows):
+            parts = [table.slice(0, split_at), table.slice(split_at)]
+            actual = self._of_parts(stream, parts)
+            assert actual == expected, f"when cut before row {split_at}, the tables are {actual}; expected {expected}"
+            if not self.job.steps:  # The job has only queries and stateful steps.
                 late = self._of_parts(stream, parts[::-1])
-                assert late == whole, f"with the rows before {at} late the tables are {late}, in one piece {whole}"
+                assert late == expected, (
+                    f"with the rows before {split_at} late the tables are {late}, in one piece {expected}"
+                )
 
     def _of_parts(self, stream: str, parts: Sequence[Any]) -> dict[str, list[str]]:
         kit = JobKit(self.job)
@@ -160,26 +203,26 @@ class JobKit:
         return {name: sorted(map(repr, table.to_pylist())) for name, table in kit.tables.items()}
 
     def _check(self, table: str, rows: Any) -> Any:
-        """As the lake would, with the tables that were made so far."""
-        present = self._known.get(table) or (
+        """Conform `rows` to the table's schema as the lake would, adding or widening columns where needed."""
+        existing = self._known.get(table) or (
             columns_of(KNOWN_TABLES[table], table) if table in KNOWN_TABLES else columns_of(rows.schema, table)
         )
-        columns = columns_with(present, rows.schema, table)
-        found = fitted(rows, columns, table)
-        if table in self.tables and columns != present:
-            fitted(self.tables[table], columns, table)  # what is there must have a place in a wider type
+        columns = columns_with(existing, rows.schema, table)
+        conformed = fitted(rows, columns, table)
+        if table in self.tables and columns != existing:
+            fitted(self.tables[table], columns, table)  # The existing rows must fit the wider types too.
         self._known[table] = columns
-        return found
+        return conformed
 
-    # Rows as a worker has them
+    # Converting a test's rows to the form that a worker passes to steps
 
     def _complete(self, stream: str, rows: Given) -> Any:
-        given = rows if isinstance(rows, pa.Table) else self._table(stream, rows)
-        if not given.num_rows:
-            return given
-        count = given.num_rows
-        types = self._types(stream, given)
-        own = {name: _converted(stream, name, given[name], kind) for name, kind in types.items()}
+        table = rows if isinstance(rows, pa.Table) else self._table(stream, rows)
+        if not table.num_rows:
+            return table
+        count = table.num_rows
+        types = self._types(stream, table)
+        stream_columns = {name: _converted(stream, name, table[name], kind) for name, kind in types.items()}
         defaults: dict[str, Callable[[], list[Any]]] = {
             "ts": lambda: [FIRST_TS_US + 1_000_000 * row for row in range(count)],
             "device": lambda: ["device-1"] * count,
@@ -188,10 +231,10 @@ class JobKit:
             "row": lambda: list(range(count)),
             "received_at": lambda: [FIRST_TS_US] * count,
         }
-        arrays = {"ts": pa.nulls(count, _TIMESTAMP), **own}
+        arrays = {"ts": pa.nulls(count, _TIMESTAMP), **stream_columns}
         for name, kind in _PROVENANCE_TYPES.items():
-            given_here = name in given.column_names
-            arrays[name] = _converted(stream, name, given[name], kind) if given_here else pa.nulls(count, kind)
+            is_given = name in table.column_names
+            arrays[name] = _converted(stream, name, table[name], kind) if is_given else pa.nulls(count, kind)
         for name, values in defaults.items():
             kind = arrays[name].type
             if arrays[name].null_count and kind in (_TIMESTAMP, _PROVENANCE_TYPES.get(name)):
@@ -199,24 +242,24 @@ class JobKit:
                 arrays[name] = pc.coalesce(arrays[name].cast(plain), pa.array(values(), plain)).cast(kind)
         return pa.table(arrays)
 
-    def _types(self, stream: str, given: Any) -> dict[str, Any]:
-        """Column -> type of the stream's own columns in `given`."""
-        own = [name for name in given.column_names if name not in PROVENANCE]
-        wanted = self.job.streams.get(stream)
-        if wanted is None:
-            return {name: _sent_type(stream, name, given.schema.field(name).type) for name in own}
-        if not {*own, "ts"} == {*wanted, "ts"}:
-            raise RejectError(f"rows of stream {stream} have columns {quoted(own)}; it has {quoted(list(wanted))}")
-        return {name: arrow_type(kind) for name, kind in wanted.items() if name in own}
+    def _types(self, stream: str, table: Any) -> dict[str, Any]:
+        """Return the Arrow type of each column of `table`, except for the provenance columns."""
+        names = [name for name in table.column_names if name not in PROVENANCE]
+        declared = self.job.streams.get(stream)
+        if declared is None:
+            return {name: _sent_type(stream, name, table.schema.field(name).type) for name in names}
+        if not {*names, "ts"} == {*declared, "ts"}:
+            raise RejectError(f"rows of stream {stream} have columns {quoted(names)}; it has {quoted(list(declared))}")
+        return {name: arrow_type(kind) for name, kind in declared.items() if name in names}
 
     def _table(self, stream: str, rows: Sequence[Mapping[str, Any]]) -> Any:
         names = list(dict.fromkeys(name for row in rows for name in row))
-        wanted = {name: arrow_type(kind) for name, kind in self.job.streams.get(stream, {}).items()} | _PROVENANCE_TYPES
+        types = {name: arrow_type(kind) for name, kind in self.job.streams.get(stream, {}).items()} | _PROVENANCE_TYPES
         arrays = {}
         for name in names:
-            kind = wanted.get(name, _TIMESTAMP if name == "ts" else None)
+            kind = types.get(name, _TIMESTAMP if name == "ts" else None)
             values = [_plain(row.get(name), kind) for row in rows]
-            # Of a float, pyarrow would silently make a whole number here; casting afterwards refuses to.
+            # pyarrow would silently truncate a float to an integer here. The cast that follows rejects it instead.
             kind = None if kind is None or pa.types.is_integer(kind) else kind
             try:
                 arrays[name] = pa.array(values, kind.value_type if kind == _TEXT else kind)
@@ -228,7 +271,7 @@ class JobKit:
 
 
 def _plain(value: Any, kind: Any) -> Any:
-    """Times without a zone are UTC; whole numbers may stand for floating-point ones."""
+    """Treat a naive datetime as UTC, and convert an integer to a float for a float column."""
     if isinstance(value, datetime) and value.tzinfo is None:
         return value.replace(tzinfo=UTC)
     return float(value) if kind == pa.float64() and isinstance(value, int) and not isinstance(value, bool) else value
@@ -256,6 +299,6 @@ def _converted(stream: str, name: str, column: Any, kind: Any) -> Any:
 
 
 def _starts(table: Any) -> list[int]:
-    """The row at which each batch begins."""
+    """Return the index of the first row of each batch."""
     keys = list(zip(*(table[name].to_pylist() for name in ("device", "epoch", "seq")), strict=True))
     return [row for row, key in enumerate(keys) if not row or key != keys[row - 1]]

@@ -1,1 +1,1 @@
-"""Jobs, as people write them: `Job`, the file that has one, the job that comes with Edgewater."""
+"""The API for writing jobs (`Job`), the loader of job files, and the built-in default job."""

@@ -1,10 +1,9 @@
-"""What one transaction appends: rows as their tables take them, and nothing that contradicts what came before.
+"""Collect the rows that one transaction appends, and keep their schemas compatible with each other.
 
-The lake checks rows against the tables that it has. Rows of one transaction must go together as well: two batches may
-bring the same new column in different types, or create a table each in its way. Numbers go together in the wider of
-their types, where each has an exact place there; of all else the first that comes decides.
-
-**Delivery**: pure but for `check`.
+The lake checks rows against its existing tables. The rows of one transaction must also agree among themselves: two
+batches may add the same new column with different types, or create the same table with different schemas. Numeric
+columns are promoted to the wider type if every value is exactly representable in it. In all other conflicts, the rows
+that were added first win.
 """
 
 from __future__ import annotations
@@ -22,14 +21,17 @@ __all__ = ["Appends", "Check", "Rows", "joined"]
 Rows = Any
 """A pyarrow Table."""
 Check = Callable[[str, Rows], Rows]
-"""(table name, rows) -> the rows as the table takes them; raises an EdgewaterError when it does not take them. Rows
-without columns give the table's own, where there is one."""
+"""A function that takes a table name and rows, and returns the rows conformed to the table's schema.
+
+It raises an EdgewaterError if the table does not accept the rows. For rows without columns it returns the table's own
+columns, if the table exists.
+"""
 _Types = dict[str, Any]
-"""Column name -> Arrow type, a dictionary's being that of its values."""
+"""Maps column names to Arrow types. A dictionary column has the type of its values."""
 
 
 class Appends:
-    """Table name -> the parts that are appended to it, in `tables`."""
+    """The rows to append in one transaction. `tables` maps each table name to a list of chunks."""
 
     def __init__(self, check: Check | None = None) -> None:
         self.tables: dict[str, list[Rows]] = {}
@@ -37,39 +39,42 @@ class Appends:
         self._types: dict[str, _Types] = {}
         self._last: dict[str, Any] = {}
 
-    def add(self, found: Mapping[str, Rows]) -> None:
-        """Append to all the tables of `found`, or to none: RejectError."""
-        fitted = {table: self._fitted(table, rows) for table, rows in found.items()}
-        for table, (rows, before) in fitted.items():
+    def add(self, rows_by_table: Mapping[str, Rows]) -> None:
+        """Append to all the given tables. If any of them rejects its rows, raise RejectError and append nothing."""
+        conformed = {table: self._fitted(table, rows) for table, rows in rows_by_table.items()}
+        for table, (rows, earlier_parts) in conformed.items():
             if rows.num_rows:
-                if before is not None:
-                    self.tables[table] = before
+                if earlier_parts is not None:
+                    self.tables[table] = earlier_parts
                 self.put(table, rows)
 
     def put(self, table: str, rows: Rows) -> None:
-        """Append rows that are known to fit."""
+        """Append rows that are already known to match the table."""
         self.tables.setdefault(table, []).append(rows)
         if self._last.get(table) != rows.schema:
             self._last[table] = rows.schema
             self._types.setdefault(table, {}).update(_types(rows.schema))
 
     def _fitted(self, table: str, rows: Rows) -> tuple[Rows, list[Rows] | None]:
-        """`rows`, and the parts before them where these must change for it, to go together. RejectError."""
+        """Return `rows` in types that agree with the earlier chunks, and those chunks if they had to be widened.
+
+        Raise RejectError if there are no such types.
+        """
         if self.check is not None:
             rows = self.check(table, rows)
         if table not in self._last or self._last[table] == rows.schema:
             return rows, None
-        wanted = _common(table, rows, self._types[table])
-        if not wanted:
+        wider_types = _common(table, rows, self._types[table])
+        if not wider_types:
             return rows, None
-        rows = _widened(table, rows, wanted)
+        rows = _widened(table, rows, wider_types)
         parts = self.tables[table]
-        before = [_widened(table, part, wanted) for part in parts]
-        return rows, None if all(new is old for new, old in zip(before, parts, strict=True)) else before
+        earlier_parts = [_widened(table, part, wider_types) for part in parts]
+        return rows, None if all(new is old for new, old in zip(earlier_parts, parts, strict=True)) else earlier_parts
 
 
 def joined(parts: list[Rows]) -> Rows:
-    """The parts as one table; a column that one of them has not is null there."""
+    """Concatenate tables. A column that one of them lacks is filled with nulls."""
     if len(parts) == 1:
         return parts[0]
     if all(part.schema == parts[0].schema for part in parts):
@@ -93,40 +98,46 @@ def _types(schema: Any) -> _Types:
 
 
 def _common(table: str, rows: Rows, types: _Types) -> _Types:
-    """Column -> the wider type, for columns of `rows` that were of another one in the parts before. RejectError."""
-    wanted: _Types = {}
-    spelling = {name.lower(): name for name in types}
+    """Return the common type of each column whose type in `rows` differs from its type in `types`.
+
+    Raise RejectError if there is no common type, or if two column names differ only in case.
+    """
+    wider_types: _Types = {}
+    names_by_lowercase = {name.lower(): name for name in types}
     for field in rows.schema:
-        before = spelling.get(field.name.lower())
-        if before is None:
+        earlier_name = names_by_lowercase.get(field.name.lower())
+        if earlier_name is None:
             continue
-        if before != field.name:
+        if earlier_name != field.name:
             raise RejectError(
-                f"column {quoted(field.name)} of table {table} was {quoted(before)} in rows just before, and upper and "
-                "lower case do not differ; rename it"
+                f"column {quoted(field.name)} of table {table} was {quoted(earlier_name)} in rows just before, "
+                "and upper and lower case do not differ; rename it"
             )
-        if _value_type(field.type) != types[before]:
-            common = common_type(types[before], _value_type(field.type))
+        if _value_type(field.type) != types[earlier_name]:
+            common = common_type(types[earlier_name], _value_type(field.type))
             if common is None:
                 raise RejectError(
-                    f"column {quoted(field.name)} of table {table} was {types[before]} in rows just before, these have "
-                    f"{field.type}; send one type"
+                    f"column {quoted(field.name)} of table {table} was {types[earlier_name]} in rows just before, "
+                    f"these have {field.type}; send one type"
                 )
-            wanted[before] = common
-    return wanted
+            wider_types[earlier_name] = common
+    return wider_types
 
 
-def _widened(table: str, rows: Rows, wanted: _Types) -> Rows:
-    """`rows` with the columns of `wanted` in those types; the very rows where they have them. RejectError."""
-    for name, kind in wanted.items():
+def _widened(table: str, rows: Rows, types: _Types) -> Rows:
+    """Cast columns to `types`, and return the same object if no cast is needed.
+
+    Raise RejectError if a value is not exactly representable in its new type.
+    """
+    for name, kind in types.items():
         index = rows.schema.get_field_index(name)
         if index < 0 or rows.schema.field(index).type == kind:
             continue
-        found = exactly(rows.column(index), kind)
-        if found is None:
+        widened = exactly(rows.column(index), kind)
+        if widened is None:
             raise RejectError(
                 f"column {quoted(name)} of table {table} is {kind} in one of the rows that came together, and has "
                 f"values of {rows.schema.field(index).type} in others that have no exact {kind}; send one type"
             )
-        rows = rows.set_column(index, rows.schema.field(index).with_type(kind), found)
+        rows = rows.set_column(index, rows.schema.field(index).with_type(kind), widened)
     return rows

@@ -1,23 +1,25 @@
-"""Columns of the wire, many batches at once, as Arrow: one buffer a column, never a value touched in Python.
+"""Convert many batches from the wire format to one Arrow table, without touching single values in Python.
 
-    table = arrow_table(batches, {"ts": "timestamp", "name": "dictionary", "value": "float64"})
+    table = build_arrow_table(batches, {"ts": "timestamp", "name": "dictionary", "value": "float64"})
 
-The table has the stream's columns and then where each row came from:
+The table has the stream's columns, followed by the provenance columns, which say where each row came from:
 
-    device, function, function_version   dictionary<int32, string>; the latter two null where the header has none
+    device, function, function_version   dictionary<int32, string>; the last two are null if the header has none
     epoch, seq                           int64
-    row                                  int32, index in the batch
-    received_at                          timestamp[us, UTC], the log's append time
+    row                                  int32, the index within the batch
+    received_at                          timestamp[us, UTC], the message log's append time
     trace                                dictionary<int32, string> or null: trace id '-' span id, hexadecimal (W3C)
-    unset_clock                          dictionary<int32, string> or null: the mark of a `ts` from a clock that was not
+    unset_clock                          dictionary<int32, string> or null: marks a `ts` from a clock that was not
                                          set (edge_agent/clock/unsynced_rows.py)
 
-A stream declares its columns by the contract's type names; `string` and `dictionary` accept either on the wire and
-become `string` and `dictionary<int32, string>`. Buffers come from outside, so everything that could point outside a
-buffer (offsets, codes) or break a reader (UTF-8) is checked by Arrow before it is used.
+A stream declares its columns with the type names of the wire format. The types `string` and `dictionary` each accept
+both encodings on the wire, and become `string` and `dictionary<int32, string>`. The buffers are untrusted, so Arrow
+validates offsets, dictionary codes and UTF-8 before they are used.
 
-**Delivery**: the same batches give the same table. Bytes that are no columns raise DecodeError, nothing else.
-**Bounds**: memory is about twice the decompressed bodies; Python runs per batch and per dictionary entry.
+Guarantees: the same batches always give the same table. Invalid bytes raise DecodeError and no other exception.
+
+Limits: memory use is about twice the size of the decompressed bodies. Python code runs once per batch and once per
+dictionary entry.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ __all__ = [
 ]
 
 StreamColumns = Mapping[str, str]
-"""Column name -> type name of the contract, in order."""
+"""Maps column names to the type names of the wire format, in column order."""
 
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
 _DICTIONARY = pa.dictionary(pa.int32(), pa.string())
@@ -81,8 +83,14 @@ PROVENANCE = (
 
 
 class Batch(NamedTuple):
-    """One accepted batch: its header, its columns in the stream's order, when the log took it (us, UTC), the marks of
-    its rows, where it has any, and whose they are, where they are not all of the header's device."""
+    """One accepted batch.
+
+    Attributes:
+        columns: The stream's own columns, in the stream's order.
+        received_at_us: The message log's append time, in microseconds since 1970 UTC.
+        unset_clock: The marks on rows that were stamped by an unset clock, if the batch has any.
+        devices: The device of each row, if the batch has rows of several devices.
+    """
 
     header: Header
     columns: list[Column]
@@ -92,14 +100,14 @@ class Batch(NamedTuple):
 
 
 def arrow_type(name: str) -> Any:
-    """The Arrow type of a contract type; RejectError for an unknown name."""
+    """Return the Arrow type for a type name of the wire format. Raise RejectError if the name is unknown."""
     if name not in _ARROW:
         raise RejectError(f"column type {quoted(name)} is not known; use one of {', '.join(TYPES)}")
     return _ARROW[name]
 
 
 def check_stream_columns(stream: str, columns: StreamColumns) -> None:
-    """RejectError when `columns` cannot be the columns of a stream."""
+    """Raise RejectError if `columns` is empty, has an unknown type, or uses the name of a provenance column."""
     for name, type_name in columns.items():
         arrow_type(type_name)
         if name in PROVENANCE:
@@ -109,42 +117,47 @@ def check_stream_columns(stream: str, columns: StreamColumns) -> None:
 
 
 def batch_of(header: Header, columns: list[Column], received_at_us: int) -> Batch:
-    """The batch with its own columns, in the order sent, apart from those that any may have. DecodeError."""
-    found = dict.fromkeys((UNSET_CLOCK, DEVICE) if header.body_version == SHARED else (UNSET_CLOCK,))
+    """Separate the stream's own columns, in the order sent, from the device and clock columns that Edgewater adds.
+
+    Raise DecodeError if an added column is invalid or missing.
+    """
+    reserved = dict.fromkeys((UNSET_CLOCK, DEVICE) if header.body_version == SHARED else (UNSET_CLOCK,))
     for column in columns:
-        if column.name in found:
+        if column.name in reserved:
             if column.type not in _TEXT:
                 raise DecodeError(f"column {column.name} has type {column.type}; it is text that Edgewater adds itself")
-            found[column.name] = column
-    devices = found.get(DEVICE)
+            reserved[column.name] = column
+    devices = reserved.get(DEVICE)
     if header.body_version == SHARED and (devices is None or devices.validity is not None):
         raise DecodeError("a batch of several devices does not say whose each row is")
-    if any(found.values()):
-        columns = [column for column in columns if column.name not in found]
-    return Batch(header, columns, received_at_us, found[UNSET_CLOCK], devices)
+    if any(reserved.values()):
+        columns = [column for column in columns if column.name not in reserved]
+    return Batch(header, columns, received_at_us, reserved[UNSET_CLOCK], devices)
 
 
-def fitting(columns: list[Column], wanted: StreamColumns) -> list[Column]:
-    """`columns` in the order of `wanted`; DecodeError when names or types differ."""
-    if [(column.name, column.type) for column in columns] == list(wanted.items()):
+def fitting(columns: list[Column], declared: StreamColumns) -> list[Column]:
+    """Return `columns` in the order of `declared`. Raise DecodeError if their names or types differ."""
+    if [(column.name, column.type) for column in columns] == list(declared.items()):
         return columns
-    found = {column.name: column for column in columns}
-    if found.keys() != wanted.keys():
+    by_name = {column.name: column for column in columns}
+    if by_name.keys() != declared.keys():
         raise DecodeError(
-            f"columns {quoted(sorted(found))} are not the columns {quoted(sorted(wanted))} of the stream; "
+            f"columns {quoted(sorted(by_name))} are not the columns {quoted(sorted(declared))} of the stream; "
             "declare them in the job, or fix the function"
         )
-    for name, type_name in wanted.items():
-        sent = found[name].type
-        if sent != type_name and not (sent in _TEXT and type_name in _TEXT):
-            raise DecodeError(f"column {quoted(name)} has type {sent}, the stream's is {type_name}; fix the function")
-    return [found[name] for name in wanted]
+    for name, type_name in declared.items():
+        sent_type = by_name[name].type
+        if sent_type != type_name and not (sent_type in _TEXT and type_name in _TEXT):
+            raise DecodeError(
+                f"column {quoted(name)} has type {sent_type}, the stream's is {type_name}; fix the function"
+            )
+    return [by_name[name] for name in declared]
 
 
 def arrow_table(batches: Sequence[Batch], columns: StreamColumns) -> Any:
-    """One table of all rows of `batches`, in order. DecodeError when any buffer holds what it must not.
+    """Return all rows of `batches` as one table, in order. Raise DecodeError if a buffer is invalid.
 
-    Each batch has the stream's columns in order (see `fitting`); there is at least one.
+    There must be at least one batch, and each must have the stream's columns in order (see `match_declared_columns`).
     """
     arrays: dict[str, Any] = {}
     name = ""
@@ -161,7 +174,7 @@ def arrow_table(batches: Sequence[Batch], columns: StreamColumns) -> Any:
 
 
 def _marks(batches: Sequence[Batch]) -> Any:
-    """The column `unset_clock`: hardly any batch has one."""
+    """Build the column `unset_clock`, with a fast path for the usual case that no batch has one."""
     if all(batch.unset_clock is None for batch in batches):
         return pa.nulls(sum(batch.header.rows for batch in batches), _DICTIONARY)
     parts = [batch.unset_clock or dictionary(UNSET_CLOCK, [None] * batch.header.rows, ()) for batch in batches]
@@ -174,7 +187,9 @@ def _column(parts: list[Column], type_name: str) -> Any:
         return _from_buffers(_ARROW[type_name], rows, [None, b"".join(part.buffers[0] for part in parts)])
     if type_name in _TEXT:
         return _text(parts, type_name)
-    return _concatenated([_from_buffers(_ARROW[type_name], p.rows, [p.validity, p.buffers[0]]) for p in parts])
+    return _concatenated(
+        [_from_buffers(_ARROW[type_name], chunk.rows, [chunk.validity, chunk.buffers[0]]) for chunk in parts]
+    )
 
 
 def _from_buffers(type_: Any, rows: int, buffers: list[bytes | None]) -> Any:
@@ -185,23 +200,23 @@ def _concatenated(arrays: list[Any]) -> Any:
     return arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays)
 
 
-# Text: dictionaries of many batches become one, codes are renumbered by Arrow
+# String columns: the dictionaries of all batches are merged into one, and Arrow renumbers the codes.
 
 
 class _Entries:
-    """The entries of the dictionary being built, each with its code."""
+    """Builds a merged dictionary. `codes` maps each string to its code."""
 
     def __init__(self) -> None:
         self.codes: dict[str, int] = {}
         self._mappings: dict[tuple[str, ...], Any] = {}
 
     def mapping(self, names: tuple[str, ...]) -> Any:
-        """Old code -> new code, as an int32 array; None where they are the same."""
+        """Add `names`, and return an int32 array that maps their old codes to the new ones, or None if none change."""
         if names not in self._mappings:
             codes = self.codes
             numbers = [codes.setdefault(name, len(codes)) for name in names]
-            same = numbers == list(range(len(names)))
-            self._mappings[names] = None if same else pa.array(numbers, pa.int32())
+            is_unchanged = numbers == list(range(len(names)))
+            self._mappings[names] = None if is_unchanged else pa.array(numbers, pa.int32())
         return self._mappings[names]
 
     def array(self, codes: Any) -> Any:
@@ -213,7 +228,8 @@ def _text(parts: list[Column], type_name: str) -> Any:
         return _concatenated([_strings(part) for part in parts])
     entries = _Entries()
     arrays: list[Any] = []
-    # Neighbours with the same entries are most of the traffic (one function, many devices): their codes are one buffer.
+    # Most traffic is consecutive batches with the same dictionary (one function on many devices). Their codes are
+    # joined into one buffer.
     for (is_string, width, names, nullable), group in itertools.groupby(
         parts, lambda part: (part.type == "string", part.width, part.names, part.validity is not None)
     ):
@@ -250,14 +266,14 @@ def _codes(run: list[Column], validity: bytes | None) -> Any:
 def _renumbered(codes: Any, names: tuple[str, ...], entries: _Entries) -> Any:
     mapping = entries.mapping(names)
     if mapping is not None:
-        return pc.take(mapping, codes)  # checks bounds
-    least, most = pc.min_max(codes).values()
-    if most.is_valid and not 0 <= least.as_py() <= most.as_py() < len(names):
-        raise DecodeError(f"a code from {least} to {most} of a dictionary with {len(names)} entries")
+        return pc.take(mapping, codes)  # `take` checks the bounds.
+    lowest, highest = pc.min_max(codes).values()
+    if highest.is_valid and not 0 <= lowest.as_py() <= highest.as_py() < len(names):
+        raise DecodeError(f"a code from {lowest} to {highest} of a dictionary with {len(names)} entries")
     return codes.cast(pa.int32(), safe=False)
 
 
-# Where the rows came from: constants of each batch, repeated
+# Provenance columns: values that are constant within a batch, repeated for each of its rows.
 
 
 def _provenance(batches: Sequence[Batch]) -> dict[str, Any]:
@@ -297,15 +313,15 @@ def _repeated(type_: Any, rows: int, values: Iterable[tuple[int, int]]) -> Any:
     return _from_buffers(type_, rows, [None, b"".join(_INT64.pack(value) * count for value, count in values)])
 
 
-def _repeated_text(headers: Sequence[Header], rows: int, text: Callable[[Header], str | None]) -> Any:
+def _repeated_text(headers: Sequence[Header], rows: int, get_value: Callable[[Header], str | None]) -> Any:
     codes: dict[str, int] = {}
-    pieces = []
-    nulls = False
+    chunks = []
+    has_nulls = False
     for header in headers:
-        value = text(header)
-        nulls = nulls or value is None
-        pieces.append(_INT32.pack(-1 if value is None else codes.setdefault(value, len(codes))) * header.rows)
-    numbers = _from_buffers(pa.int32(), rows, [None, b"".join(pieces)])
-    if nulls:
+        value = get_value(header)
+        has_nulls = has_nulls or value is None
+        chunks.append(_INT32.pack(-1 if value is None else codes.setdefault(value, len(codes))) * header.rows)
+    numbers = _from_buffers(pa.int32(), rows, [None, b"".join(chunks)])
+    if has_nulls:
         numbers = pc.if_else(pc.less(numbers, 0), pa.scalar(None, pa.int32()), numbers)
     return pa.DictionaryArray.from_arrays(numbers, pa.array(list(codes), pa.string()), safe=False)

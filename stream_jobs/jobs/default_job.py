@@ -1,6 +1,7 @@
-"""Edgewater's own job, a job file like any other: raw readings, their aggregates a minute, what devices put aside.
+"""The built-in job, which stores raw readings, their per-minute aggregates and the dead letters of devices.
 
-It runs where no other job is named. Every stream without a step here is written to a table of the stream's name.
+A worker runs this job unless it is given a job file. A stream that has no step here is written to a table of the same
+name.
 """
 
 from __future__ import annotations
@@ -20,25 +21,25 @@ job = Job(DEFAULT_JOB)
 
 @job.step(stream="readings", table="readings")
 def readings(rows: Any) -> Any:
-    """Every reading as it came."""
+    """Store every reading unchanged."""
     return rows
 
 
 @job.step(stream="readings", table="readings_1m")
 def readings_1m(rows: Any) -> Any:
-    """Partial aggregates for each device, name and minute; of rows whose minute is known."""
+    """Compute partial aggregates per device, name and minute, for the rows whose time is known."""
     return partials_from(rows)
 
 
 @job.step(stream="readings_text", table="readings_text")
 def readings_text(rows: Any) -> Any:
-    """Every reading that is text, as it came."""
+    """Store every string reading unchanged."""
     return rows
 
 
 @job.step(stream="dead_letters", table="dead_letters")
 def dead_letters(rows: Any) -> Any:
-    """What a device could not read: the text, why, and where it was there."""
+    """Store the input that a device could not parse, with the reason and its location on the device."""
     return pa.table(
         {
             "payload": rows["payload"].cast(pa.binary()),
@@ -51,5 +52,5 @@ def dead_letters(rows: Any) -> Any:
 
 @job.step(stream="clock_corrections", table="clock_corrections")
 def clock_corrections(rows: Any) -> Any:
-    """By how much the times were wrong that a device had sent before its clock was set."""
+    """Store the offsets of the timestamps that a device sent before its clock was set."""
     return rows

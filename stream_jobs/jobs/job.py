@@ -1,34 +1,13 @@
-"""Jobs: named functions from Arrow tables to Arrow tables.
+"""Define jobs (`Job`), and run their stateless steps on micro-batches of rows.
 
-    job = Job("alerts")
+The job named `readings` is built in (`default_job.py`). It writes each stream that none of its steps reads to a table
+of the same name.
 
-    @job.step(stream="readings", table="alerts")
-    def alerts(rows: pa.Table) -> pa.Table:
-        return rows.filter(pc.greater(rows["value"], 90.0))
+Guarantees: if a step raises an exception or returns something that it did not declare, only the batches that it fails
+for are affected. They are found by bisection and reported with the traceback. Other steps and batches continue.
 
-    @job.step(stream="doors", tables=("openings", "alarms"))
-    def doors(rows: pa.Table) -> dict[str, pa.Table]:
-        ...
-
-    job.sql("means", "SELECT device, time_bucket(INTERVAL '15 min', ts) AS start, avg(value) AS mean "
-                     "FROM readings GROUP BY ALL")
-
-A step gets the rows of one micro-batch: the stream's columns and then device, epoch, seq, row, function,
-function_version, received_at, trace, unset_clock (see `arrow_columns`). It returns the rows to append to its table, or
-a mapping table name -> rows when it declares several; None appends nothing. How rows are cut into micro-batches is not
-fixed and differs after a crash, so a step's results must be such that the cut does not matter: rows, or partial results
-that are merged when read. A step is tested by calling it with a table, or with `testing.JobKit`.
-
-A table of `sql` has no step: whoever reads it asks its query anew (see `lake/query/saved_queries.py`).
-
-A stream need not be declared: its columns then come as they were sent, and a step runs once for each set of columns.
-Those that are declared with Job(name, streams={...}) are checked before a step sees them. The job `readings` is
-Edgewater's own (`default_job.py`): every stream that none of its steps reads is written to a table of the stream's
-name.
-
-**Delivery**: A step that raises, or returns what it did not declare, costs only the batches it fails for: they are
-found by halving and reported with the traceback; the other steps and batches go on. **Bounds**: STEPS_MAX steps and
-QUERIES_MAX queries a job; a reason has at most REASON_CHARACTERS_MAX characters (the end of the traceback).
+Limits: a job has at most STEPS_MAX steps and QUERIES_MAX queries. The reason for a failure has at most
+REASON_CHARACTERS_MAX characters, taken from the end of the traceback.
 """
 
 from __future__ import annotations
@@ -74,7 +53,7 @@ __all__ = [
 ]
 
 DEFAULT_JOB = "readings"
-"""The name of Edgewater's own job."""
+"""The name of the built-in job."""
 READINGS: StreamColumns = streams.READINGS_COLUMNS
 KNOWN_STREAMS: Mapping[str, StreamColumns] = {
     streams.READINGS: READINGS,
@@ -84,12 +63,12 @@ KNOWN_STREAMS: Mapping[str, StreamColumns] = {
 }
 """The streams that every deployment has, with their columns."""
 NO_STREAM = "skipped"
-"""The worker's own table; no stream may have its name."""
+"""The worker writes gap records to a table of this name, so no stream may use it."""
 
 _OWN = (JOB_TABLES, JOB_MEMORY, WIDE)
-"""Tables that are Edgewater's own, and that no stream of its own goes to."""
+"""Names of built-in tables that no built-in stream writes to."""
 _AS_IT_IS = "land"
-"""The name of the default job's step for a stream that no other reads."""
+"""The name of the default job's step for a stream that none of its other steps reads."""
 
 STEPS_MAX = 100
 QUERIES_MAX = 100
@@ -102,7 +81,7 @@ F = TypeVar("F", bound=StepFunction)
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One function, the stream it reads and the tables it appends to."""
+    """A stateless step: a function, the stream that it reads and the tables that it appends to."""
 
     name: str
     stream: str
@@ -110,28 +89,28 @@ class Step:
     function: StepFunction
 
     def run(self, rows: Rows) -> dict[str, Rows]:
-        """The rows to append, by table. RejectError when the function returns anything but what it declared."""
+        """Call the function and return its rows by table. Raise RejectError if it returns anything undeclared."""
         result = watched(self.function, rows)
         if result is None:
             return {}
         if isinstance(result, pa.Table) and len(self.tables) == 1:
             return {self.tables[0]: result}
         if not isinstance(result, Mapping):
-            wanted = "a pyarrow.Table" if len(self.tables) == 1 else "a mapping table name -> pyarrow.Table"
-            raise RejectError(f"it returned {type(result).__name__}; return {wanted} or None")
-        for table, found in result.items():
+            expected = "a pyarrow.Table" if len(self.tables) == 1 else "a mapping table name -> pyarrow.Table"
+            raise RejectError(f"it returned {type(result).__name__}; return {expected} or None")
+        for table, table_rows in result.items():
             if table not in self.tables:
                 raise RejectError(
                     f"it returned rows for table {quoted(table)}; it declares {', '.join(self.tables)}: return rows "
                     "for those, or declare the table too"
                 )
-            if not isinstance(found, pa.Table):
-                raise RejectError(f"it returned {type(found).__name__} for {table}; return a pyarrow.Table")
+            if not isinstance(table_rows, pa.Table):
+                raise RejectError(f"it returned {type(table_rows).__name__} for {table}; return a pyarrow.Table")
         return dict(result)
 
 
 class Query(NamedTuple):
-    """The text of `Job.sql`, the line at which the file calls it, its `final` and `stored`."""
+    """The arguments of one call of `Job.sql()`, and the line of that call in the job file."""
 
     text: str
     line: int
@@ -140,16 +119,41 @@ class Query(NamedTuple):
 
     @property
     def has_files(self) -> bool:
-        """Whether its results are written, and not computed by who reads them."""
+        """Whether the results are stored in the lake instead of being computed on every read."""
         return self.stored or self.final_s is not None
 
 
 class Job:
-    """A name (the identity of its offsets and state in the lake), the streams it declares, and its steps in order."""
+    """A stream processing job: Python steps and SQL views that derive tables from streams.
+
+    A job file defines one `Job` at module level. Run it with `edgewater up FILE.py`, and test it with
+    `edgewater.testing.JobKit`.
+
+    Args:
+        name: Identifies the job's offsets and state in the lake. Under a new name, the job starts again from the
+            first record of the message log.
+        streams: Optional schemas, as `{stream: {column: type}}`. The types are `timestamp`, `float64`, `int64`,
+            `bool`, `string` and `dictionary`. Batches of a declared stream are validated before a step sees them. An
+            undeclared stream arrives with the columns that were sent, and a step runs once for each set of columns.
+
+    Raises:
+        RejectError: A name or a schema is invalid, or `streams` declares a built-in stream such as `readings`.
+
+    Example:
+        >>> import pyarrow.compute as pc
+        >>> from edgewater import Job
+        >>> from edgewater.testing import JobKit
+        >>> job = Job("alerts")
+        >>> @job.step(stream="readings", table="too_hot")
+        ... def too_hot(rows):
+        ...     return rows.filter(pc.greater(rows["value"], 90.0)).select(["device", "value"])
+        >>> kit = JobKit(job)
+        >>> kit.feed("readings", [{"name": "temp", "value": 20.0}, {"name": "temp", "value": 95.5}])
+        >>> kit.tables["too_hot"].to_pylist()
+        [{'device': 'device-1', 'value': 95.5}]
+    """
 
     def __init__(self, name: str, streams: Mapping[str, StreamColumns] | None = None) -> None:
-        """`streams` are those besides KNOWN_STREAMS whose columns shall be checked: name -> columns -> type of the
-        contract."""
         self.name = check_stream(name)
         for stream in {*KNOWN_STREAMS} & {*(streams or {})}:
             raise RejectError(
@@ -159,14 +163,14 @@ class Job:
         self.steps: list[Step] = []
         self.queries: dict[str, Query] = {}
         self.keyed: list[KeyedStep] = []
-        """Steps with a memory, which read the lake and not the log."""
+        """Stateful steps read their rows from the lake, not from the message log."""
         self._by_stream: dict[str, list[Step]] = {}
         for stream, columns in self.streams.items():
             check_stream_columns(check_stream(stream), columns)
 
     @property
     def is_default(self) -> bool:
-        """Whether this is Edgewater's own job, which writes what no step reads and keeps what nobody can decode."""
+        """Whether this is the built-in job, which stores every stream and dead-letters undecodable records."""
         return self.name == DEFAULT_JOB
 
     def step(
@@ -179,13 +183,48 @@ class Job:
         state: Mapping[str, Any] | None = None,
         forget: str | timedelta | None = None,
     ) -> Callable[[F], F]:
-        """Register the decorated function, which stays callable as it is; its name is the step's.
+        """Return a decorator that registers a function as a step. The function is unchanged and names the step.
 
-        With `key`, the names of columns, it gets one row at a time and the dict `state` that is remembered of the row's
-        key (see `keyed.py`); after `forget`, like "90 days", without a row that begins anew."""
+        A stateless step, `def step(rows)`, gets one micro-batch as a pyarrow Table. The table has the stream's columns,
+        followed by device, epoch, seq, row, function, function_version, received_at, trace and unset_clock. The step
+        returns a Table to append, a dict of Tables by name if it has several tables, or None. The boundaries of
+        micro-batches vary and differ after a crash, so the results must not depend on them: return rows, or partial
+        aggregates that are merged when read.
+
+        With `key`, the step is stateful: `def step(row, state)` gets one row at a time as a dict, in time order, and
+        the mutable state of that row's key. It returns a dict, a list of dicts or None; with several tables, it returns
+        a dict of those by table name. When a row arrives late, the later results of its key are recomputed.
+
+        If a step raises an exception, the batch (for a stateful step, the row) becomes a dead letter.
+
+        Args:
+            stream: The stream to read.
+            table: The table to append to.
+            tables: Several tables to append to, instead of `table`.
+            key: The column or columns by which state is kept.
+            state: The fields of a key's state, with their initial values. Requires `key`.
+            forget: The state's time to live, such as "90 days". A key's state is reset after this long without a row.
+
+        Raises:
+            RejectError: A name or duration is invalid, no table is given, a table or step name is taken, `state` is
+                given without `key`, the function has the wrong signature, or the job has too many steps.
+
+        Example:
+            >>> from edgewater.testing import JobKit
+            >>> job = Job("records")
+            >>> @job.step(stream="readings", table="peaks", key=("device", "name"), state={"highest": None})
+            ... def peaks(row, state):
+            ...     if state["highest"] is None or row["value"] > state["highest"]:
+            ...         state["highest"] = row["value"]
+            ...         return {"value": row["value"]}
+            >>> kit = JobKit(job)
+            >>> kit.feed("readings", [{"name": "temp", "value": value} for value in (20.0, 18.0, 25.0)])
+            >>> kit.tables["peaks"]["value"].to_pylist()
+            [20.0, 25.0]
+        """
         targets = (table,) if table else tuple(tables)
         if check_stream(stream) == NO_STREAM:
-            raise RejectError(f"no stream may be named {NO_STREAM}, which is a table of Edgewater's own; name another")
+            raise RejectError(f"no stream may be named {NO_STREAM}, which is a built-in table; choose another name")
         if not targets:
             raise RejectError(f"a step of job {self.name} needs table=... or tables=(...)")
         for target in targets:
@@ -203,9 +242,15 @@ class Job:
 
         keys = (key,) if isinstance(key, str) else tuple(key)
         if state is not None and not keys:
-            raise RejectError(f'job {self.name}: state= without key=; name whose state it is: key="device"')
-        if keys and stream in self.streams and (wrong := {*keys} - {*self.streams[stream], *PROVENANCE, "ts"}):
-            raise RejectError(f"job {self.name}: stream {stream} has no column {quoted(min(wrong))} for a key")
+            raise RejectError(f'job {self.name}: state= without key=; name the column to keep state by: key="device"')
+        if (
+            keys
+            and stream in self.streams
+            and (unknown_columns := {*keys} - {*self.streams[stream], *PROVENANCE, "ts"})
+        ):
+            raise RejectError(
+                f"job {self.name}: stream {stream} has no column {quoted(min(unknown_columns))} for a key"
+            )
 
         def register(function: F) -> F:
             name = getattr(function, "__name__", "step")
@@ -226,12 +271,32 @@ class Job:
         return register
 
     def sql(self, table: str, query: str | Path, *, final: str | timedelta | None = None, stored: bool = False) -> None:
-        """Have a table that holds what `query`, one SELECT or a file with one, gives for all rows that have arrived. It
-        may read streams, tables of the lake, and tables of this job that are written above it.
+        """Define a table as the result of a SQL query over all rows that have arrived.
 
-        With `final`, like "10 min", each result is written once, so long after the end of its window, and never
-        changes; rows that come later are in `<table>_late` (see `final_queries.py`). With `stored`, results are written
-        about once a minute, and late rows correct them."""
+        By default the table is a view, which is evaluated on every read. `stored` and `final` make it a materialized
+        view over time windows.
+
+        Args:
+            table: The name of the table.
+            query: One SELECT in DuckDB's SQL, or the Path of a file that contains one. It can read streams, tables of
+                the lake, and the tables that this job defines above it.
+            final: A grace period, such as "10 min". Each result is written once, when the watermark is this far past
+                the end of its window, and never changes. Rows that arrive later are in `<table>_late`.
+            stored: Write the results about once a minute, and correct them when late rows arrive.
+
+        Raises:
+            RejectError: The table's name is invalid or taken, `final` is not a duration, both `final` and `stored` are
+                given, or the job has too many queries. The SQL itself is checked when the job file is loaded.
+
+        Example:
+            >>> from edgewater.testing import JobKit
+            >>> job = Job("averages")
+            >>> job.sql("means", "SELECT name, avg(value) AS mean FROM readings GROUP BY name")
+            >>> kit = JobKit(job)
+            >>> kit.feed("readings", [{"name": "temp", "value": 20.0}, {"name": "temp", "value": 22.0}])
+            >>> kit.tables["means"].to_pylist()
+            [{'name': 'temp', 'mean': 21.0}]
+        """
         name = check_table_name(table)
         if stored and final is not None:
             raise RejectError(f"table {name} has final=, which never changes, and stored=, which does; choose one")
@@ -248,40 +313,40 @@ class Job:
 
     @property
     def follows_the_lake(self) -> bool:
-        """Whether it has steps with a memory, or queries whose results are written."""
+        """Whether the job has stateful steps or materialized views, which get their rows from the lake."""
         return bool(self.keyed) or any(query.has_files for query in self.queries.values())
 
     def reads(self, stream: str) -> bool:
-        """Whether the rows of `stream` go anywhere in this job."""
+        """Return True if this job consumes `stream` from the message log."""
         return stream in self._by_stream or self.is_default
 
     def steps_of(self, stream: str) -> Sequence[Step]:
-        """The steps that read `stream`; in the default job one that writes it as it is, where there is no other."""
+        """Return the stateless steps that read `stream`. The default job falls back to a passthrough step."""
         return self._by_stream.get(stream) or ((_unchanged(stream),) if self.is_default else ())
 
     def only(self, name: str) -> Job | None:
-        """This job with its step `name` alone; None when it has none of that name."""
-        found = next((step for step in self.steps if step.name == name), None)
-        if found is None:
+        """Return a job that runs only the step called `name`, or None if there is no such step."""
+        match = next((step for step in self.steps if step.name == name), None)
+        if match is None:
             return self if self.is_default and name == _AS_IT_IS else None
         job = Job(self.name, {stream: self.streams[stream] for stream in self.streams if stream not in KNOWN_STREAMS})
-        job.step(stream=found.stream, tables=found.tables)(found.function)
+        job.step(stream=match.stream, tables=match.tables)(match.function)
         return job
 
     @property
     def tables(self) -> list[str]:
-        """The tables that the job has, each once: those that its steps append to, then those that are queries."""
+        """The names of the job's tables, without duplicates: first those of its steps, then those of its queries."""
         written = [*(step.tables for step in self.steps), *(step.tables for step in self.keyed), tuple(self.queries)]
         return list(dict.fromkeys(chain.from_iterable(written)))
 
 
 def _check_signature(name: str, function: Callable[..., Any], arguments: int) -> None:
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
-        raise RejectError(f"step {name} is no plain function; write `def {name}(rows):` and return a table")
+        raise RejectError(f"step {name} is not a plain function; write `def {name}(rows):` and return a table")
     try:
         signature = inspect.signature(function)
     except (TypeError, ValueError):
-        return  # a builtin that does not say
+        return  # Some builtins have no signature.
     try:
         signature.bind(*[None] * arguments)
     except TypeError:
@@ -295,7 +360,7 @@ def _check_signature(name: str, function: Callable[..., Any], arguments: int) ->
 
 
 def _unchanged(stream: str) -> Step:
-    """The step for a stream that nothing declares: its rows, as they are, in the table of its name in lower case."""
+    """Return a step that writes the rows of `stream` unchanged to the table of the same name in lower case."""
     table = stream.lower()
 
     def unchanged(rows: Rows) -> Rows:
@@ -310,8 +375,11 @@ def _unchanged(stream: str) -> Step:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A step failed for one batch, the `batch`-th of those given; `reason` ends with the exception, `text` is that in
-    one line, with its place in the step's file."""
+    """The failure of a step for one batch.
+
+    `batch` is the batch's index in the input. `reason` is the full message, which ends with the exception. `text` is
+    the exception on one line, with its location in the step's file.
+    """
 
     step: str
     batch: int
@@ -321,7 +389,7 @@ class Failure:
 
 @dataclass(slots=True)
 class Output:
-    """What the steps of a stream appended (table name -> tables), what failed, and the seconds each step took."""
+    """The outcome of `run_steps()`: the appended chunks by table, the failures, and the CPU seconds of each step."""
 
     appends: dict[str, list[Rows]] = field(default_factory=dict)
     failures: list[Failure] = field(default_factory=list)
@@ -329,7 +397,7 @@ class Output:
 
 
 class _Batches(NamedTuple):
-    """Rows, the row at which each batch begins (and after the last), and where results go."""
+    """The input rows and the buffer for results. `starts` has each batch's first row, then the total row count."""
 
     rows: Rows
     starts: list[int]
@@ -345,10 +413,10 @@ def run_steps(
     *,
     into: Appends | None = None,
 ) -> Output:
-    """Run every step of `stream` on `rows`, which are batches of `batch_rows` rows each, in that order.
+    """Run every stateless step of `stream` on `rows`, which consist of batches with the sizes in `batch_rows`.
 
-    `check` says whether a table takes rows, and gives them back as it takes them. `into` is what the same transaction
-    appended before; the output's `appends` are then all of it.
+    `check` conforms results to their table or rejects them. If `into` is given, results are added to that buffer, and
+    the output's `appends` include what it already contained.
     """
     starts = [0]
     for count in batch_rows:
@@ -364,15 +432,15 @@ def run_steps(
 
 
 def _run(step: Step, batches: _Batches, first: int, after: int, output: Output) -> None:
-    """Run on batches `first` to `after`, and on each half alone when that fails."""
+    """Run `step` on the batches in `range(first, after)`. If it fails, run it on each half separately."""
     failure: BaseException
     try:
-        found = step.run(batches.rows.slice(batches.starts[first], batches.starts[after] - batches.starts[first]))
+        results = step.run(batches.rows.slice(batches.starts[first], batches.starts[after] - batches.starts[first]))
     except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's function may raise anything: a dead letter
         failure = error
     else:
         try:
-            batches.into.add(found)
+            batches.into.add(results)
         except (RejectError, pa.ArrowException) as error:
             failure = error
         else:
@@ -388,9 +456,9 @@ def _run(step: Step, batches: _Batches, first: int, after: int, output: Output) 
 
 
 def failed_step(reason: str) -> str:
-    """The name of the step for which a failure has this `reason`; "" when it is no step's."""
-    found = _FAILED.match(reason)
-    return found[1] if found else ""
+    """Return the name of the step that a failure's `reason` refers to, or "" if it refers to none."""
+    match = _FAILED.match(reason)
+    return match[1] if match else ""
 
 
 def _reason(step: Step, error: BaseException) -> str:
@@ -401,7 +469,7 @@ def _reason(step: Step, error: BaseException) -> str:
 
 
 def _place(step: Step, error: BaseException) -> str:
-    """` (file:line)`, the last one in the file of the step; nothing for a step without a file."""
+    """Return ` (file:line)` for the innermost frame in the step's file, or "" if the step has no file."""
     code = getattr(step.function, "__code__", None)
     if code is None or step.name == _AS_IT_IS:
         return ""
@@ -410,7 +478,7 @@ def _place(step: Step, error: BaseException) -> str:
 
 
 def _of_the_step(trace: TracebackType | None) -> TracebackType | None:
-    """Without this module's own calls: what the author of the step needs begins behind them."""
+    """Drop this module's frames from the start of a traceback, since the step's author does not need them."""
     inner = trace
     while inner is not None and inner.tb_frame.f_code.co_filename == __file__:
         inner = inner.tb_next

@@ -1,16 +1,12 @@
-"""Steps with a memory: a function that gets one row and what it remembers of the row's key.
+"""Run stateful steps: functions that get one row at a time, together with the state of that row's key.
 
-    @job.step(stream="readings", table="peaks", key=("device", "name"), state={"highest": None})
-    def peaks(row, state):
-        if state["highest"] is None or row["value"] > state["highest"]:
-            state["highest"] = row["value"]
-            return {"value": row["value"]}
+The rows of a key are processed in time order, with ties broken by device, epoch, seq and row. A late row rewinds its
+key to an earlier state, and the rows after that state are processed again (`KeyedStateMachine.rewind`).
 
-Rows of a key come in the order of their time, those of one time by device, epoch, seq and row. One that comes late
-takes its key back to where the memory was before it, and what came after it is computed again (`Memory.again`).
+This module does no I/O. The caller reads the rows and stores the results.
 
-**Delivery**: pure; who calls it reads rows and keeps results. **Bounds**: STATE_BYTES_MAX a key, of EARLIER_MAX former
-states of which a late row can go on.
+Limits: a key's state has at most STATE_BYTES_MAX bytes. Up to STATE_HISTORY_MAX earlier states of each key are kept to
+rewind to.
 """
 
 from __future__ import annotations
@@ -47,7 +43,7 @@ __all__ = [
 STATE_BYTES_MAX = 64 * KIB
 EARLIER_MAX = 8
 OF_ROW = "row_ts"
-"""The column of a result that has the time of the row that it was given for."""
+"""The result column that holds the timestamp of the input row."""
 _PLACE = ("device", "epoch", "seq", "row")
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 _SCALARS = _PLAIN | {datetime}
@@ -73,19 +69,22 @@ Row = Mapping[str, Any]
 
 
 def seconds_of(duration: str | timedelta) -> float:
-    """`90 days` or a timedelta in seconds. RejectError."""
+    """Convert a timedelta or a string like "90 days" to seconds. Raise RejectError if the string is invalid."""
     if isinstance(duration, timedelta):
         return duration.total_seconds()
     match = _DURATION.fullmatch(duration.strip())
     if match is None or match[2].lower() not in _UNITS:
-        raise RejectError(f"{quoted(duration)} is no duration; write it like '90 days' or '10 min'")
+        raise RejectError(f"{quoted(duration)} is not a duration; write it like '90 days' or '10 min'")
     return float(match[1]) * _UNITS[match[2].lower()]
 
 
 @dataclass(frozen=True, slots=True)
 class KeyedStep:
-    """A function with a memory: what it reads and writes, the columns of its key, the fields of a new key's state, and
-    after how many seconds without a row a key's state begins anew."""
+    """The definition of a stateful step.
+
+    `key` names the key columns, and `state` is the initial state of a key. A key's state is reset after `forget_s`
+    seconds without a row.
+    """
 
     name: str
     stream: str
@@ -98,7 +97,11 @@ class KeyedStep:
 
 @dataclass(slots=True)
 class _Entry:
-    """What is remembered of a key: the place of its last row, its state, and states before (all rows up to a time)."""
+    """The state of one key.
+
+    `place` is the sort position of the key's last row. `earlier` is the history: each item is a time and the state
+    after all rows up to that time.
+    """
 
     place: tuple[Any, ...]
     state: dict[str, Any]
@@ -107,8 +110,14 @@ class _Entry:
 
 @dataclass(slots=True)
 class Found:
-    """What came of some rows: table -> results; keys with a late row -> its time, and the rows that wait for them; and
-    the rows that the function failed for, each with the error."""
+    """The outcome of feeding rows to a stateful step.
+
+    Attributes:
+        results: The result rows, by table.
+        late: The time of the earliest late row of each key that has one.
+        waiting: The rows of those keys that were not processed, because the key must be rewound first.
+        failures: The rows for which the function failed, each with the error message.
+    """
 
     results: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
     late: dict[Key, datetime] = field(default_factory=dict)
@@ -116,21 +125,25 @@ class Found:
     failures: list[tuple[Row, str]] = field(default_factory=list)
 
     def add(self, other: Found) -> None:
-        """Take its results and failures too."""
+        """Add the results and failures of `other`."""
         for table, rows in other.results.items():
             self.results.setdefault(table, []).extend(rows)
         self.failures += other.failures
 
 
 def table_of(results: Sequence[Row]) -> pa.Table:
-    """With every column that any of them has a value in."""
+    """Build a table from result rows, with every column that has a value in at least one of them."""
     names = dict.fromkeys(name for row in results for name in row)
     rows = pa.table({name: [row.get(name) for row in results] for name in names})
-    return rows.select([each.name for each in rows.schema if not pa.types.is_null(each.type)])
+    return rows.select([column.name for column in rows.schema if not pa.types.is_null(column.type)])
 
 
 class Memory:
-    """Of one step. `stored` is what `changes` gave before; a key is taken from there when it gets a row."""
+    """Runs one stateful step and holds the state of its keys.
+
+    `stored` has entries that `pop_changes()` returned earlier. A key's entry is decoded when the key gets its first
+    row.
+    """
 
     def __init__(self, step: KeyedStep, stored: dict[str, bytes] | None = None) -> None:
         self.step = step
@@ -142,80 +155,90 @@ class Memory:
         return len(self.entries) + len(self._stored)
 
     def _find(self, row: Row) -> tuple[Key, tuple[Any, ...], _Entry | None]:
+        """Return the row's key, its sort position, and the key's state if there is one."""
         key = tuple([row[name] for name in self.step.key])
-        if self._stored and key not in self.entries and (kept := self._stored.pop(_entry_name(key), None)):
-            self.restore(key, kept)
+        if self._stored and key not in self.entries and (encoded := self._stored.pop(_entry_name(key), None)):
+            self.restore(key, encoded)
         return key, (row["ts"], *[(row[name] is not None, row[name]) for name in _PLACE]), self.entries.get(key)
 
     def is_new(self, row: Row) -> bool:
-        """Whether it comes behind all that its key has had."""
-        _, place, entry = self._find(row)
-        return row["ts"] is not None and (entry is None or place > entry.place)
+        """Return True if `row` sorts after every row that its key has processed."""
+        _, position, entry = self._find(row)
+        return row["ts"] is not None and (entry is None or position > entry.place)
 
-    def feed(self, rows: Iterable[Row], found: Found) -> None:
-        """Take `rows`, in the order of their places. A key with a late row gets none of them: see `again`."""
+    def feed(self, rows: Iterable[Row], output: Found) -> None:
+        """Process `rows`, which must be sorted, and add the outcome to `output`.
+
+        From a late row on, the rows of its key are put in `output.waiting` instead. See `rewind()`.
+        """
         for row in rows:
             if row["ts"] is None:
                 continue
-            key, place, entry = self._find(row)
-            if key in found.late or (entry is not None and place <= entry.place):
-                found.late[key] = min(found.late.get(key, row["ts"]), row["ts"])
-                found.waiting.append(row)
+            key, position, entry = self._find(row)
+            if key in output.late or (entry is not None and position <= entry.place):
+                output.late[key] = min(output.late.get(key, row["ts"]), row["ts"])
+                output.waiting.append(row)
             else:
-                self._take(key, place, row, entry, found)
+                self._take(key, position, row, entry, output)
 
-    def _take(self, key: Key, place: tuple[Any, ...], row: Row, entry: _Entry | None, found: Found) -> None:
+    def _take(self, key: Key, position: tuple[Any, ...], row: Row, entry: _Entry | None, output: Found) -> None:
         forget_s = self.step.forget_s
         if entry is None:
-            entry = self.entries[key] = _Entry(place, self._new())
-        elif place[0] > entry.place[0]:
+            entry = self.entries[key] = _Entry(position, self._new())
+        elif position[0] > entry.place[0]:
             self._keep(entry)
-            if forget_s is not None and (place[0] - entry.place[0]).total_seconds() > forget_s:
+            if forget_s is not None and (position[0] - entry.place[0]).total_seconds() > forget_s:
                 entry.state = self._new()
-        entry.place = place
+        entry.place = position
         self.changed.add(key)
-        before = _copied(entry.state)
+        previous_state = _copied(entry.state)
         try:
             results = self._results(row, watched(self.step.function, row, entry.state))
             entry.state = self._as_stored(entry.state)
         except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's function may raise anything
-            entry.state = before
-            found.failures.append((row, _told(self.step, error)))
+            entry.state = previous_state
+            output.failures.append((row, _told(self.step, error)))
         else:
-            for table, given in results.items():
-                if given:
-                    found.results.setdefault(table, []).extend(given)
+            for table, result_rows in results.items():
+                if result_rows:
+                    output.results.setdefault(table, []).extend(result_rows)
 
     def _new(self) -> dict[str, Any]:
         return _copied(self.step.state)
 
     @staticmethod
     def _keep(entry: _Entry) -> None:
-        """Remember the state as it is behind all rows up to its time, now and then: fewer, the longer ago."""
-        at = entry.place[0]
-        if entry.earlier and (at - entry.earlier[-1][0]).total_seconds() < _EARLIER_S:
+        """Add the current state to the key's history, at most once per _HISTORY_INTERVAL_S of row time.
+
+        A full history is thinned out so that older states are further apart.
+        """
+        state_time = entry.place[0]
+        if entry.earlier and (state_time - entry.earlier[-1][0]).total_seconds() < _EARLIER_S:
             return
-        entry.earlier.append((at, _copied(entry.state)))
+        entry.earlier.append((state_time, _copied(entry.state)))
         if len(entry.earlier) > EARLIER_MAX:
             spans = [
-                (after[0] - before[0]) / (at - before[0] + timedelta(seconds=1))
+                (after[0] - before[0]) / (state_time - before[0] + timedelta(seconds=1))
                 for before, after in zip(entry.earlier[:-2], entry.earlier[2:], strict=True)
             ]
             del entry.earlier[1 + spans.index(min(spans))]
 
     def again(self, key: Key, late: datetime) -> datetime | None:
-        """Take `key` back to before `late`; the time behind which its rows are to be fed again, None for all."""
+        """Rewind `key` to its newest recorded state from before the time `late`.
+
+        Return the time after which the key's rows must be fed again, or None if all of them must be.
+        """
         entry = self.entries.pop(key, None)
-        earlier = [] if entry is None else [each for each in entry.earlier if each[0] < late]
+        earlier = [] if entry is None else [item for item in entry.earlier if item[0] < late]
         if not earlier:
             return None
-        at, state = earlier[-1]
-        # Nothing of that very time comes again, so its place is behind all of them.
-        self.entries[key] = _Entry((at, (True, "\U0010ffff")), copy.deepcopy(state), earlier)
-        return at
+        state_time, state = earlier[-1]
+        # Rows with exactly this timestamp are not fed again, so the position must sort after all of them.
+        self.entries[key] = _Entry((state_time, (True, "\U0010ffff")), copy.deepcopy(state), earlier)
+        return state_time
 
     def _results(self, row: Row, result: Any) -> dict[str, list[dict[str, Any]]]:
-        """Table -> what the function gave for `row`. RejectError."""
+        """Convert the function's return value to lists of rows by table. Raise RejectError if it has the wrong form."""
         if result is None:
             return {}
         tables = self.step.tables
@@ -224,45 +247,51 @@ class Memory:
             raise RejectError(
                 f"it returned {quoted(result)}; return a mapping with any of {', '.join(tables)}, or None"
             )
-        own = {"ts": row["ts"], **{name: row[name] for name in self.step.key}}
-        found = {}
+        key_columns = {"ts": row["ts"], **{name: row[name] for name in self.step.key}}
+        results = {}
         for table, rows in by_table.items():
-            several = [rows] if isinstance(rows, Mapping) else rows
-            if not isinstance(several, Sequence) or not all(isinstance(each, Mapping) for each in several):
+            result_rows = [rows] if isinstance(rows, Mapping) else rows
+            if not isinstance(result_rows, Sequence) or not all(
+                isinstance(result_row, Mapping) for result_row in result_rows
+            ):
                 raise RejectError(f"it returned {quoted(rows)} for {table}; return a dict column -> value, or a list")
-            found[table] = [{**own, **each, OF_ROW: row["ts"]} for each in several]
-        return found
+            results[table] = [{**key_columns, **result_row, OF_ROW: row["ts"]} for result_row in result_rows]
+        return results
 
     def _as_stored(self, state: dict[str, Any]) -> dict[str, Any]:
-        """As it would be after a restart, so that no result depends on one: tuples are lists. RejectError."""
+        """Return `state` as it would be after a restart (tuples become lists), so that results never depend on one.
+
+        Raise RejectError if the state has other fields than declared, cannot be stored, or is too large.
+        """
         if state.keys() != self.step.state.keys():
-            other = min(state.keys() ^ self.step.state.keys())
-            raise RejectError(f"state has no field {quoted(other)}; it declares {', '.join(self.step.state)}")
-        stored = msgspec.msgpack.encode(state)
-        if len(stored) > STATE_BYTES_MAX:
+            mismatch = min(state.keys() ^ self.step.state.keys())
+            raise RejectError(f"state has no field {quoted(mismatch)}; it declares {', '.join(self.step.state)}")
+        encoded = msgspec.msgpack.encode(state)
+        if len(encoded) > STATE_BYTES_MAX:
             raise LimitError(
-                "bytes of a key's state", len(stored), STATE_BYTES_MAX, "remember less: a sum, not the rows"
+                "bytes of a key's state", len(encoded), STATE_BYTES_MAX, "keep less state: a sum, not the rows"
             )
         is_flat = _PLAIN.issuperset(map(type, state.values())) or _check_values(state)
-        return state if is_flat else msgspec.msgpack.decode(stored)
+        return state if is_flat else msgspec.msgpack.decode(encoded)
 
-    # Kept in the lake
+    # Persistence
 
     def changes(self) -> dict[str, bytes]:
-        """What is to be stored since this was asked."""
+        """Return the encoded entries of the keys that have changed since the last call."""
         changed, self.changed = self.changed, set()
         return {_entry_name(key): self.kept(key) for key in changed}
 
     def kept(self, key: Key) -> bytes:
-        """What is to be kept of a key."""
         entry = self.entries[key]
         return msgspec.msgpack.encode([entry.place, entry.state])
 
-    def restore(self, key: Key, kept: bytes) -> None:
-        """The inverse. Fields that the step has got since begin as declared, and those that it has no more go."""
-        place, state = msgspec.msgpack.decode(kept)
-        place = (place[0], *(tuple(each) for each in place[1:]))
-        self.entries[key] = _Entry(place, {**self._new(), **{k: v for k, v in state.items() if k in self.step.state}})
+    def restore(self, key: Key, encoded: bytes) -> None:
+        """Load a state from `encode_state()`. New fields get their initial values, and removed fields are dropped."""
+        position, state = msgspec.msgpack.decode(encoded)
+        position = (position[0], *(tuple(part) for part in position[1:]))
+        self.entries[key] = _Entry(
+            position, {**self._new(), **{k: v for k, v in state.items() if k in self.step.state}}
+        )
 
 
 def _entry_name(key: Key) -> str:
@@ -270,19 +299,19 @@ def _entry_name(key: Key) -> str:
 
 
 def _check_values(state: Mapping[str, Any]) -> bool:
-    """Whether nothing in it is nested. RejectError: something would come back from the lake as something else."""
+    """Return True if `state` has no nested values. Raise RejectError if a value would not survive being stored."""
     is_flat = True
     for name, value in state.items():
-        left = [value]
-        while left:
-            one = left.pop()
-            if isinstance(one, (list, tuple, dict)):
-                left += [*one, *one.values()] if isinstance(one, dict) else one
+        pending = [value]
+        while pending:
+            item = pending.pop()
+            if isinstance(item, (list, tuple, dict)):
+                pending += [*item, *item.values()] if isinstance(item, dict) else item
                 is_flat = False
-            elif type(one) not in _SCALARS or (type(one) is datetime and one.tzinfo is None):
-                kind = "time without a zone" if type(one) is datetime else type(one).__name__
+            elif type(item) not in _SCALARS or (type(item) is datetime and item.tzinfo is None):
+                kind = "time without a zone" if type(item) is datetime else type(item).__name__
                 raise RejectError(
-                    f"state[{name!r}] has a {kind}, which cannot be remembered; use numbers, text, times with a zone, "
+                    f"state[{name!r}] has a {kind}, which cannot be stored; use numbers, strings, times with a zone, "
                     "lists and dicts"
                 )
     return is_flat
@@ -293,11 +322,11 @@ def _copied(state: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _told(step: KeyedStep, error: BaseException) -> str:
-    """`step hot: KeyError: 'x' (alarms.py:9)`."""
+    """Return a message like `step hot: KeyError: 'x' (alarms.py:9)`."""
     if isinstance(error, RejectError):
         return f"step {step.name}: {error}"
     code = getattr(step.function, "__code__", None)
     file = "" if code is None else code.co_filename
     lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == file]
-    place = f" ({file}:{lines[-1]})" if lines else ""
-    return f"step {step.name}: {type(error).__name__}: {error}{place}"
+    location = f" ({file}:{lines[-1]})" if lines else ""
+    return f"step {step.name}: {type(error).__name__}: {error}{location}"

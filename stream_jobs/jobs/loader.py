@@ -1,9 +1,12 @@
-"""Loads a job file: a Python file with one `Job` at module level, and its folder on the import path as for a script.
-A file `usage.sql` with one SELECT is the job `usage` with that query as its table `usage`.
+"""Load a job from a Python file or a SQL file.
 
-**Delivery**: the file is read once, when its worker starts; a change counts from the next start on. Whatever is wrong
-with the file is a StopError with the file's line, before anything else starts.
-**Bounds**: a file of at most FILE_BYTES_MAX; what it does when it is imported is its own business.
+A Python file must define one `Job` at module level. Its folder is put on the import path, as for a script. A file
+`usage.sql` with one SELECT becomes the job `usage`, with that query as its table `usage`.
+
+Guarantees: the file is read once, when its worker starts, so a change takes effect at the next start. Any error in the
+file raises StopError with the line number before anything else starts.
+
+Limits: a file has at most FILE_BYTES_MAX bytes. What it does on import is not restricted.
 """
 
 from __future__ import annotations
@@ -31,7 +34,10 @@ _NEXT = "fix the file, then start again"
 
 
 def load_job(path: Path | str = "") -> Job:
-    """The job of the file at `path`; the default job for an empty one. StopError says what is wrong, and where."""
+    """Return the job in the file at `path`, or the default job if `path` is empty.
+
+    Raise StopError with the file and line if the job is invalid.
+    """
     if not str(path):
         from .default_job import job
 
@@ -43,12 +49,12 @@ def load_job(path: Path | str = "") -> Job:
     else:
         name, job = _only_job(file, source, _executed(file, source))
         line = _lines(source).get(name)
-    where = f"{file}:{line}" if line else str(file)
+    location = f"{file}:{line}" if line else str(file)
     if job.name == DEFAULT_JOB:
-        raise StopError(f"{where}: the job is named {DEFAULT_JOB}, as Edgewater's own job; give it another name")
+        raise StopError(f"{location}: the job is named {DEFAULT_JOB}, as Edgewater's own job; give it another name")
     if not job.steps and not job.queries and not job.keyed:
         raise StopError(
-            f"{where}: job {job.name} has nothing to do; put @job.step(stream=..., table=...) above a function, or "
+            f"{location}: job {job.name} has nothing to do; put @job.step(stream=..., table=...) above a function, or "
             "give it a query: job.sql(table, query)"
         )
     try:
@@ -59,7 +65,7 @@ def load_job(path: Path | str = "") -> Job:
 
 
 def load_module(file: Path) -> types.ModuleType:
-    """What the Python file at `file` defines. StopError, as for a job."""
+    """Execute a Python file and return it as a module. Raise StopError if it cannot be read or fails."""
     return _executed(file, _read(file))
 
 
@@ -91,7 +97,7 @@ def _of_query(file: Path, source: bytes) -> Job:
 
 def _executed(file: Path, source: bytes) -> types.ModuleType:
     if file.suffix != ".py":
-        raise StopError(f"job file {file} is no Python file; give one that ends in .py")
+        raise StopError(f"job file {file} is not a Python file; give one that ends in .py")
     if file.stem in sys.stdlib_module_names or file.stem in _FOREIGN:
         raise StopError(f"job file {file} has the name of a module that others import; rename it, as my_{file.name}")
     folder = str(file.resolve().parent)
@@ -109,38 +115,38 @@ def _executed(file: Path, source: bytes) -> types.ModuleType:
 
 def _said(file: Path, error: BaseException) -> str:
     if isinstance(error, SyntaxError):
-        where = f"{error.filename or file}:{error.lineno}" if error.lineno else str(file)
-        return f"{where}: {type(error).__name__}: {error.msg}; {_NEXT}"
+        location = f"{error.filename or file}:{error.lineno}" if error.lineno else str(file)
+        return f"{location}: {type(error).__name__}: {error.msg}; {_NEXT}"
     lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == str(file)]
-    where = f"{file}:{lines[-1]}" if lines else str(file)
+    location = f"{file}:{lines[-1]}" if lines else str(file)
     if isinstance(error, EdgewaterError):
-        return f"{where}: {error}"
+        return f"{location}: {error}"
     if isinstance(error, ImportError):
-        text = f"{where}: {type(error).__name__}: {error}; "
+        text = f"{location}: {type(error).__name__}: {error}; "
         return text + "install it where the job runs, or put it beside the file"
-    return f"{where}: {type(error).__name__}: {error}; {_NEXT}"
+    return f"{location}: {type(error).__name__}: {error}; {_NEXT}"
 
 
 def _only_job(file: Path, source: bytes, module: types.ModuleType) -> tuple[str, Job]:
-    found = {id(value): (name, value) for name, value in vars(module).items() if isinstance(value, Job)}
-    if len(found) == 1:
-        return next(iter(found.values()))
-    if not found:
+    jobs = {id(value): (name, value) for name, value in vars(module).items() if isinstance(value, Job)}
+    if len(jobs) == 1:
+        return next(iter(jobs.values()))
+    if not jobs:
         raise StopError(
             f'{file} declares no job; write `from edgewater import Job` and `job = Job("{file.stem}")`, or see '
             "`edgewater jobs new`"
         )
     lines = _lines(source)
-    names = ", ".join(f"{name} (line {lines.get(name, '?')})" for name, _ in found.values())
-    raise StopError(f"{file} declares {len(found)} jobs: {names}; a file has one, put the others in files of their own")
+    names = ", ".join(f"{name} (line {lines.get(name, '?')})" for name, _ in jobs.values())
+    raise StopError(f"{file} declares {len(jobs)} jobs: {names}; a file has one, put the others in files of their own")
 
 
 def _lines(source: bytes) -> dict[str, int]:
-    """The line at which each name is assigned first, at module level."""
-    found: dict[str, int] = {}
+    """Return the line of the first module-level assignment to each name."""
+    lines: dict[str, int] = {}
     for node in ast.parse(source).body:
         targets = node.targets if isinstance(node, ast.Assign) else [getattr(node, "target", None)]
         for target in targets:
             if isinstance(target, ast.Name):
-                found.setdefault(target.id, node.lineno)
-    return found
+                lines.setdefault(target.id, node.lineno)
+    return lines

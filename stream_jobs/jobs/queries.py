@@ -1,8 +1,9 @@
-"""The queries of a job: checked against the tables that they read, and kept in the lake for everybody who reads it.
+"""Validate the SQL queries of a job, and store them in the lake as views for all readers.
 
-**Delivery**: all queries of a job are replaced in one transaction, and those that it has no more go. **Bounds**: what a
-query reads that is neither Edgewater's, nor declared by the job, nor above it, is known in a lake only; until it is
-there, reading the query's table says so.
+Guarantees: all views of a job are replaced in one transaction, which also removes those that the job no longer has.
+
+Limits: without a lake, a query can be checked only against built-in tables, declared streams and the queries above it.
+If it reads another table that does not exist yet, the error appears when the view is read.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _WITHIN_S = 60.0
 
 
 class QueryError(RejectError):
-    """What is wrong with the query of `table`."""
+    """The query that defines `table` is invalid."""
 
     def __init__(self, table: str, reason: str) -> None:
         super().__init__(reason)
@@ -36,76 +37,90 @@ class QueryError(RejectError):
 
 
 def check_queries(job: Job) -> None:
-    """QueryError: one of the queries is no SELECT, gives something else at each run, or reads a column that is not
-    there."""
+    """Raise JobQueryError if a query is not a SELECT, is not deterministic, or reads a column that does not exist."""
     if not job.queries:
         return
     from lake.tables.schema import KNOWN_TABLES
 
-    found = answers(job, {name: schema.empty_table() for name, schema in KNOWN_TABLES.items()} | _declared(job))
+    results = answers(job, {name: schema.empty_table() for name, schema in KNOWN_TABLES.items()} | _declared(job))
     for final in finals_of(job):
-        if found.get(final.table):  # a result of no rows
+        if results.get(final.table):  # The query returns a row even for empty input.
             raise QueryError(final.table, f"{final.table}: {final.never_ends()}")
 
 
 def finals_of(job: Job) -> list[FinalQuery]:
-    """Its queries with `final`."""
-    return [FinalQuery(name, one.text, one.final_s) for name, one in job.queries.items() if one.final_s is not None]
+    """Return the job's queries that were defined with `final`."""
+    return [
+        FinalQuery(name, query.text, query.final_s) for name, query in job.queries.items() if query.final_s is not None
+    ]
 
 
 def _declared(job: Job) -> dict[str, Any]:
-    """The streams that the job declares, as the default job writes them, without rows."""
+    """Return an empty table for each declared stream, with the schema that the default job gives it."""
     import pyarrow as pa
 
     from lake.tables.schema import KNOWN_TABLES, READINGS
 
-    found = {}
+    tables = {}
     for stream, columns in job.streams.items():
         if stream.lower() not in KNOWN_TABLES:
-            own = [("ts", READINGS.field("ts").type), *((name, arrow_type(kind)) for name, kind in columns.items())]
+            stream_columns = [
+                ("ts", READINGS.field("ts").type),
+                *((name, arrow_type(kind)) for name, kind in columns.items()),
+            ]
             provenance = [(name, READINGS.field(name).type) for name in PROVENANCE if name in READINGS.names]
-            found[stream.lower()] = pa.schema(list(dict([*own, *provenance]).items())).empty_table()
-    return found
+            tables[stream.lower()] = pa.schema(list(dict([*stream_columns, *provenance]).items())).empty_table()
+    return tables
 
 
 def answers(job: Job, tables: Mapping[str, Any]) -> dict[str, Any]:
-    """What each query of `job` gives over `tables` (name -> rows) and the answers above it. Left out are those that
-    read a table that is not among these. QueryError."""
+    """Evaluate the job's queries in order, over `tables` and the results of earlier queries.
+
+    Queries that read any other table are left out of the result. Raise JobQueryError if a query is invalid.
+    """
     from lake.query.engine import Relation, asking
     from lake.query.saved_queries import check_query, read_by
 
-    known, found = dict(tables), dict[str, Any]()
+    available = dict(tables)
+    results: dict[str, Any] = {}
     for name, query in job.queries.items():
         try:
             check_query(name, query.text)
             reads = read_by(name, query.text)
-            later = [each for each in reads if each in job.queries and each not in found and each not in known]
+            later = [
+                source
+                for source in reads
+                if source in job.queries and source not in results and source not in available
+            ]
             if name in reads or (later and list(job.queries).index(later[0]) > list(job.queries).index(name)):
                 other = name if name in reads else later[0]
-                raise RejectError(f"{name} reads {other}, which is written below it; move it down")
+                raise RejectError(f"{name} reads {other}, which is defined below it; move it down")
             final = None if query.final_s is None else FinalQuery(name, query.text, query.final_s)
-            written = StoredQuery(name, query.text) if query.stored else final
-            if written is not None and written.stream in job.tables:
+            materialized = StoredQuery(name, query.text) if query.stored else final
+            if materialized is not None and materialized.stream in job.tables:
                 raise RejectError(
-                    f"{written.option} is for a query over a stream, and {written.stream} is none; leave it out"
+                    f"{materialized.option} is for a query over a stream, and {materialized.stream} is not one; "
+                    "leave it out"
                 )
-            if not all(each in known for each in reads):
+            if not all(source in available for source in reads):
                 continue
-            relations = [Relation(each, _columns(known[each]), None, rows=known[each]) for each in reads]
-            with asking(relations) as ask:
-                known[name] = found[name] = ask(query.text, None)
-                if written is not None:
-                    columns_of(found[name].schema, name)  # refuses types that a lake does not store
-                    known[name] = found[name] = ask(written.results(), None)
+            relations = [
+                Relation(source, _columns(available[source]), None, rows=available[source]) for source in reads
+            ]
+            with asking(relations) as execute:
+                available[name] = results[name] = execute(query.text, None)
+                if materialized is not None:
+                    columns_of(results[name].schema, name)  # This rejects types that the lake cannot store.
+                    available[name] = results[name] = execute(materialized.results(), None)
                 if final is not None:
-                    found[f"{name}_late"] = ask(final.late, None)
+                    results[f"{name}_late"] = execute(final.late, None)
         except RejectError as error:
             raise QueryError(name, f"{name}: {error}".replace(f"{name}: {name}: ", f"{name}: ")) from None
-    return found
+    return results
 
 
 def _columns(rows: Any) -> tuple[Column, ...]:
-    """Their names, and how partial rows fold; an answer may have types that a lake does not store."""
+    """Return the columns' names and merge functions. Types are ignored, since the lake may be unable to store them."""
     from lake.tables.schema import FOLD
 
     folds = [(field.metadata or {}).get(FOLD, b"").decode() for field in rows.schema]
@@ -113,8 +128,10 @@ def _columns(rows: Any) -> tuple[Column, ...]:
 
 
 def keep_queries(lake: Commits, job: Job) -> None:
-    """Have the tables of `job` that are queries in `lake`, and no others of it. StopError: one has the name of a table
-    that is there."""
+    """Make the views that `lake` has for `job` match the job's queries.
+
+    Raise StopError if a name belongs to an existing table or to a view of another job.
+    """
     import pyarrow as pa
 
     from lake.query.saved_queries import SCHEMA, read_by
@@ -129,11 +146,11 @@ def keep_queries(lake: Commits, job: Job) -> None:
             raise StopError(f"the lake has a table {name} with rows of its own; give the query's table another name")
         if name in snapshot.saved and snapshot.saved[name].job != job.name:
             raise StopError(f"table {name} is a query of job {snapshot.saved[name].job}; give this one another name")
-    if texts == {name: each.query for name, each in snapshot.saved.items() if each.job == job.name}:
+    if texts == {name: view.query for name, view in snapshot.saved.items() if view.job == job.name}:
         return
     rows = [
         {"name": name, "query": text, "job": job.name, "reads": ",".join(read_by(name, text))}
         for name, text in texts.items()
     ]
-    kept = pa.Table.from_pylist(rows, SCHEMA)
-    transact(lake, lambda change: change.overwrite(JOB_TABLES, kept, "job = ?", [job.name]), _WITHIN_S)
+    views = pa.Table.from_pylist(rows, SCHEMA)
+    transact(lake, lambda change: change.overwrite(JOB_TABLES, views, "job = ?", [job.name]), _WITHIN_S)

@@ -1,1 +1,1 @@
-"""What a job computes from the lake, not from the log: steps with a memory, and tables of final results."""
+"""The parts of a job that read the lake instead of the message log: stateful steps and materialized views."""

@@ -1,8 +1,10 @@
-"""A job's steps with a memory over all rows that the lake had when this began, beside the job that runs.
+"""Backfill: rerun a job's stateful steps over all rows that the lake had at the start, while the live job runs.
 
-**Delivery**: what is done is noted in a file, piece by piece; started again with the same job it goes on there. Results
-and memory take the place of the old in one transaction, and the running job reads again what has come meanwhile.
-**Bounds**: results are held in memory, as Arrow.
+Guarantees: progress is appended to a journal file chunk by chunk, so an interrupted backfill of the same job resumes
+where it stopped. The new results and state replace the old ones in one transaction. The live job then rereads the rows
+that arrived in the meantime.
+
+Limits: all results are held in memory, as Arrow tables.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ _HEAD_BYTES = 8
 
 
 class _Piece(msgspec.Struct):
-    """What some rows gave. A step's first piece has none, and the seqs up to which rows are read."""
+    """The outcome of one chunk of rows. A step's first entry has no rows, only the seqs up to which rows are read."""
 
     identity: str
     step: str
@@ -53,7 +55,11 @@ class _Piece(msgspec.Struct):
 
 
 class Past:
-    """Of `job`, whose text is told by `version`; results of rows before `since` stay as they are."""
+    """A backfill of `job`.
+
+    `version` identifies the job's source code, and `notes` is the path of the journal. The results of rows before
+    `since` are left unchanged.
+    """
 
     def __init__(self, lake: Commits, job: Job, version: str, notes: Path, since: datetime | None) -> None:
         self._lake = lake
@@ -64,35 +70,44 @@ class Past:
         self._entries = defaultdict[str, Entries](dict)
         self._results = defaultdict[str, list[pa.Table]](list)
         self._first: dict[str, datetime] = {}
-        """Step -> its oldest row. Results of rows that retention has deleted stay."""
+        """The time of each step's oldest row. Results of older rows, which retention has deleted, are kept."""
         self.rows = 0
         self.failures: list[str] = []
-        for piece in self._noted():
-            self._take(piece)
+        for entry in self._noted():
+            self._take(entry)
 
-    def compute(self, told: Callable[[int], None] = lambda _: None) -> None:
-        """Go through the rows that are left; `told` is how many are done."""
+    def compute(self, on_progress: Callable[[int], None] = lambda _: None) -> None:
+        """Process the remaining rows. After each chunk, call `on_progress` with the total number of rows done."""
         snapshot = self._lake.snapshot()
         for step in self._job.keyed:
             if not self._entries[step.name]:
-                rows = NewRows(step.stream.lower(), {})
-                for batch in rows.select(snapshot, "r.device, r.epoch, max(r.seq) AS seq", "GROUP BY ALL"):
-                    rows.passed(batch)
-                self._note(_Piece(self._identity, step.name, rows.changes()))
-            rows, memory = NewRows(step.stream.lower(), self._of(step, "seq")), Memory(step, self._of(step, "key"))
-            for batch in rows.select_passed(snapshot, f"AND r.unset_clock IS NULL {IN_ORDER}"):
-                if left := [row for row in dicts_of(batch) if memory.is_new(row)]:
-                    found = Found()
-                    memory.feed(left, found)
-                    results = {name: encoded_rows(table) for name, table in fitting_results(self._lake, found).items()}
-                    why = [why for _, why in found.failures]
+                reader = NewRows(step.stream.lower(), {})
+                for batch in reader.select(snapshot, "r.device, r.epoch, max(r.seq) AS seq", "GROUP BY ALL"):
+                    reader.passed(batch)
+                self._note(_Piece(self._identity, step.name, reader.changes()))
+            reader = NewRows(step.stream.lower(), self._of(step, "seq"))
+            machine = Memory(step, self._of(step, "key"))
+            for batch in reader.select_passed(snapshot, f"AND r.unset_clock IS NULL {IN_ORDER}"):
+                if new_rows := [row for row in dicts_of(batch) if machine.is_new(row)]:
+                    output = Found()
+                    machine.feed(new_rows, output)
+                    results = {name: encoded_rows(table) for name, table in fitting_results(self._lake, output).items()}
+                    reasons = [reason for _, reason in output.failures]
                     self._note(
-                        _Piece(self._identity, step.name, memory.changes(), len(left), left[0]["ts"], results, why)
+                        _Piece(
+                            self._identity,
+                            step.name,
+                            machine.changes(),
+                            len(new_rows),
+                            new_rows[0]["ts"],
+                            results,
+                            reasons,
+                        )
                     )
-                    told(self.rows)
+                    on_progress(self.rows)
 
     def tables(self) -> Iterator[tuple[str, pa.Table, pa.Table]]:
-        """Each table with the results that would go, and those that would come."""
+        """Yield the name of each table, the results that would be removed, and those that would replace them."""
         snapshot = self._lake.snapshot(held=False)
         for table, since in self._from().items():
             old = pa.table({})
@@ -101,48 +116,56 @@ class Past:
             yield table, old, self._new(table, since)
 
     def replace(self) -> int:
-        """Put results and memory in the place of the old; the transaction's number. RetryError."""
+        """Replace the old results and state, and return the transaction number.
+
+        Raise RetryError if every attempt fails, for example because the live job keeps committing first.
+        """
         appends = {table: rows for table, since in self._from().items() if (rows := self._new(table, since))}
-        stored, pauses = StoredMemory(self._lake, self._job.name), Backoff(0.05, 1.0)
-        for left in reversed(range(_TRIES)):
+        store = StoredMemory(self._lake, self._job.name)
+        backoff = Backoff(0.05, 1.0)
+        for attempts_left in reversed(range(_TRIES)):
             try:
-                live = stored.load()
+                live = store.load()
                 entries = {step.name: self._in_place_of(step, live) for step in self._job.keyed}
-                stored.commit(appends, entries, self._removals)
+                store.commit(appends, entries, self._removals)
                 break
-            except RetryError:  # the job that runs was first
-                if not left:
+            except RetryError:  # The live job committed first.
+                if not attempts_left:
                     raise
-                time.sleep(pauses.next_s())
-        return stored.transaction
+                time.sleep(backoff.next_s())
+        return store.transaction
 
     def _in_place_of(self, step: KeyedStep, live: dict[tuple[str, str], Entries]) -> Entries:
         entries = dict.fromkeys([*live[step.name, "key"], *live[step.name, "seq"]], GONE) | self._entries[step.name]
         since = self._from().get(step.tables[0])
         for name, value in live[step.name, "key"].items():
-            ours = msgspec.msgpack.decode(entries[name])[0] if entries[name] else None
-            # Rows that came meanwhile may have results that stay. For the running job's memory they are late rows,
-            # whose results are replaced and not added.
-            if ours is None or since is None or (ours[0] < since and ours < msgspec.msgpack.decode(value)[0]):
+            position = msgspec.msgpack.decode(entries[name])[0] if entries[name] else None
+            # Rows that arrived in the meantime may have results that are not replaced. With the live job's state they
+            # count as late rows, so their results are replaced instead of added a second time.
+            if (
+                position is None
+                or since is None
+                or (position[0] < since and position < msgspec.msgpack.decode(value)[0])
+            ):
                 entries[name] = value
         return entries
 
     def _removals(self, snapshot: Snapshot) -> dict[str, Removal]:
-        found = {}
+        removals = {}
         for table, since in self._from().items():
             if table in snapshot.tables:
                 newer = condition(table, f"{OF_ROW} >= ?", [since], snapshot.columns(table))
-                if (gone := removed(snapshot, table, [newer])) is not None:
-                    found[table] = gone.removal
-        return found
+                if (deletion := removed(snapshot, table, [newer])) is not None:
+                    removals[table] = deletion.removal
+        return removals
 
     def _from(self) -> dict[str, datetime]:
-        """Table -> the time of rows from which on its results are replaced."""
-        found: dict[str, datetime] = {}
+        """Return for each table the row time from which its results are replaced."""
+        start_times: dict[str, datetime] = {}
         for step in self._job.keyed:
             if (first := self._first.get(step.name)) is not None:
-                found |= {table: min(first, found.get(table, first)) for table in step.tables}
-        return {table: max(first, self._since or first) for table, first in found.items()}
+                start_times |= {table: min(first, start_times.get(table, first)) for table in step.tables}
+        return {table: max(first, self._since or first) for table, first in start_times.items()}
 
     def _new(self, table: str, since: datetime) -> pa.Table:
         if not self._results[table]:
@@ -152,34 +175,34 @@ class Past:
     def _of(self, step: KeyedStep, kind: str) -> Entries:
         return {name: value for name, value in self._entries[step.name].items() if name.startswith(kind)}
 
-    # The notes: size, CRC-32 and MessagePack of each piece
+    # The journal. Each entry is stored as its size, its CRC-32 and its MessagePack encoding.
 
-    def _note(self, piece: _Piece) -> None:
-        content = msgspec.msgpack.encode(piece)
+    def _note(self, entry: _Piece) -> None:
+        content = msgspec.msgpack.encode(entry)
         with self._notes.open("ab") as file:
             file.write(len(content).to_bytes(4) + zlib.crc32(content).to_bytes(4) + content)
-        self._take(piece)
+        self._take(entry)
 
     def _noted(self) -> Iterator[_Piece]:
-        """Up to one that is torn, or of another job; there the file is cut."""
+        """Yield the entries up to the first that is torn or belongs to another job, and truncate the file there."""
         with self._notes.open("a+b") as file:
-            whole = file.seek(0)
-            while head := file.read(_HEAD_BYTES):
-                content = file.read(int.from_bytes(head[:4]))
-                if not content or zlib.crc32(content).to_bytes(4) != head[4:]:
+            valid_bytes = file.seek(0)
+            while header := file.read(_HEAD_BYTES):
+                content = file.read(int.from_bytes(header[:4]))
+                if not content or zlib.crc32(content).to_bytes(4) != header[4:]:
                     break
-                piece = msgspec.msgpack.decode(content, type=_Piece)
-                if piece.identity != self._identity:
+                entry = msgspec.msgpack.decode(content, type=_Piece)
+                if entry.identity != self._identity:
                     break
-                whole = file.tell()
-                yield piece
-            file.truncate(whole)
+                valid_bytes = file.tell()
+                yield entry
+            file.truncate(valid_bytes)
 
-    def _take(self, piece: _Piece) -> None:
-        self._entries[piece.step] |= piece.entries
-        self.rows += piece.rows
-        self.failures += piece.failures
-        if piece.first is not None:
-            self._first.setdefault(piece.step, piece.first)
-        for table, content in piece.results.items():
+    def _take(self, entry: _Piece) -> None:
+        self._entries[entry.step] |= entry.entries
+        self.rows += entry.rows
+        self.failures += entry.failures
+        if entry.first is not None:
+            self._first.setdefault(entry.step, entry.first)
+        for table, content in entry.results.items():
             self._results[table].append(pa.ipc.open_stream(content).read_all())

@@ -1,8 +1,9 @@
-"""The rows that a stream's table has got since it was read.
+"""Read the rows that have been added to a stream's table since the last read.
 
-They are told by the last seq of each (device, epoch), which only grows: what maintenance writes to other files is not
-new. Rows that wait for their transaction (`lake.uncommitted_rows`) count. **Bounds**: a number for each
-(device, epoch).
+New rows are recognized by the last seq read of each (device, epoch), which only grows. Rows that compaction moves to
+other files therefore do not count as new. Uncommitted rows (`lake.uncommitted_rows`) are included.
+
+Limits: the reader keeps one number for each (device, epoch).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _Mark = tuple[str | None, int]
 
 
 class NewRows:
-    """Of one reader of `table`, who has stored `entries` before."""
+    """Tracks one reader's position in `table`. `entries` is the position that `pop_changes()` returned earlier."""
 
     def __init__(self, table: str, entries: Entries) -> None:
         self.table = table
@@ -45,23 +46,27 @@ class NewRows:
         self._read: set[str] = set()
         self._held: tuple[str, ...] = ()
 
-    def select(self, snapshot: Snapshot, columns: str, rest: str) -> Iterator[pa.RecordBatch]:
-        """SELECT `columns` of the new rows `r`; `rest` goes on behind a WHERE. The caller tells `passed` what came."""
+    def select(self, snapshot: Snapshot, columns: str, suffix: str) -> Iterator[pa.RecordBatch]:
+        """Select `columns` from the new rows, whose alias is `r`. `suffix` is SQL that follows the WHERE condition.
+
+        The caller must pass each batch to `mark_read()`.
+        """
         if self.table not in snapshot.tables:
             return
         files = snapshot.files(self.table)
-        new = [file for file in files if file not in self._read]
-        if new or snapshot.held_names != self._held:
-            yield from self._select(snapshot, new, columns, f"(m.seq IS NULL OR r.seq > m.seq) {rest}")
-        self._read, self._held = {*files}, snapshot.held_names
+        new_files = [file for file in files if file not in self._read]
+        if new_files or snapshot.held_names != self._held:
+            yield from self._select(snapshot, new_files, columns, f"(m.seq IS NULL OR r.seq > m.seq) {suffix}")
+        self._read = {*files}
+        self._held = snapshot.held_names
 
-    def select_passed(self, snapshot: Snapshot, rest: str) -> Iterator[pa.RecordBatch]:
-        """As `select`, all columns of the rows that are not new."""
+    def select_passed(self, snapshot: Snapshot, suffix: str) -> Iterator[pa.RecordBatch]:
+        """Select all columns of the rows that are already marked as read. `suffix` is as for `select_new()`."""
         if self.table in snapshot.tables:
-            yield from self._select(snapshot, snapshot.files(self.table), "r.*", f"r.seq <= m.seq {rest}")
+            yield from self._select(snapshot, snapshot.files(self.table), "r.*", f"r.seq <= m.seq {suffix}")
 
     def _select(self, snapshot: Snapshot, files: list[str], columns: str, where: str) -> Iterator[pa.RecordBatch]:
-        marks = pa.table(
+        positions = pa.table(
             {
                 "device": pa.array([device for device, _ in self._marks], pa.string()),
                 "epoch": pa.array([epoch for _, epoch in self._marks], pa.int64()),
@@ -71,38 +76,45 @@ class NewRows:
         sql = f"""SELECT {columns} FROM {identifier(self.table)} r LEFT JOIN edgewater_marks m
             ON m.device IS NOT DISTINCT FROM r.device AND m.epoch = r.epoch
             WHERE r.epoch IS NOT NULL AND {where}"""  # noqa: S608 - the name is quoted, the rest is the caller's
-        relations = [snapshot.with_files(self.table, files), Relation("edgewater_marks", _MARKS, None, rows=marks)]
+        relations = [snapshot.with_files(self.table, files), Relation("edgewater_marks", _MARKS, None, rows=positions)]
         return batches(relations, sql)
 
     def passed(self, batch: pa.RecordBatch) -> None:
-        """Rows up to these `device`, `epoch` and `seq` are not new any more."""
+        """Advance the position to the highest `seq` that `batch` has for each `device` and `epoch`."""
         last = pa.Table.from_batches([batch]).group_by(["device", "epoch"]).aggregate([("seq", "max")])
-        marks = [*zip(last["device"].to_pylist(), last["epoch"].to_pylist(), strict=True)]
-        for mark, seq in zip(marks, last["seq_max"].to_pylist(), strict=True):
-            if seq > self._marks.get(mark, -1):
-                self._marks[mark] = seq
-        self._moved.update(marks)
+        sessions = [*zip(last["device"].to_pylist(), last["epoch"].to_pylist(), strict=True)]
+        for session, seq in zip(sessions, last["seq_max"].to_pylist(), strict=True):
+            if seq > self._marks.get(session, -1):
+                self._marks[session] = seq
+        self._moved.update(sessions)
 
     def changes(self) -> Entries:
-        """What is to be stored since this was asked."""
-        moved, self._moved = self._moved, set()
-        return {f"seq {msgspec.json.encode(one).decode()}": msgspec.msgpack.encode(self._marks[one]) for one in moved}
+        """Return the encoded positions that have changed since the last call."""
+        sessions, self._moved = self._moved, set()
+        return {
+            f"seq {msgspec.json.encode(session).decode()}": msgspec.msgpack.encode(self._marks[session])
+            for session in sessions
+        }
 
 
 def batches(relations: list[Relation], sql: str, parameters: Sequence[object] = ()) -> Iterator[pa.RecordBatch]:
-    """The answer to a query, in pieces that Python can hold as rows."""
-    with answering(relations, sql, parameters, batch_rows=_BATCH_ROWS, keep=True) as answer:
-        yield from answer
+    """Yield the result of a query in batches that are small enough to convert to Python rows."""
+    with answering(relations, sql, parameters, batch_rows=_BATCH_ROWS, keep=True) as result:
+        yield from result
 
 
 def as_time(time_us: int) -> datetime:
-    """Of microseconds since 1970."""
+    """Convert microseconds since 1970 to a UTC datetime."""
     return _EPOCH + timedelta(0, 0, time_us)
 
 
 def dicts_of(batch: pa.RecordBatch) -> Iterable[dict[str, Any]]:
-    """As `to_pylist`, which takes five times as long for times. One that no calendar has is None."""
-    columns, names = [], batch.schema.names
+    """Convert a batch to dicts like `to_pylist()`, but five times faster for timestamps.
+
+    A timestamp outside the supported range becomes None.
+    """
+    names = batch.schema.names
+    columns = []
     for column in batch.columns:
         if pa.types.is_timestamp(column.type):
             numbers = column.cast(pa.int64()).to_pylist()

@@ -1,7 +1,8 @@
-"""What a job remembers, as entries in the table `job_memory`: each transaction has those that changed.
+"""Store a job's state as entries in the table `job_memory`. Each transaction appends the entries that changed.
 
-**Delivery**: entries and results are one transaction, on a chain of the job's own. Of two processes the second finds
-that out at its commit, and loads what the first has stored.
+Guarantees: state and results are committed in one transaction, which also advances a consumer position that is reserved
+for the job's state. If two processes run the same job, the second is fenced when it commits, and loads the state that
+the first has stored.
 """
 
 from __future__ import annotations
@@ -30,22 +31,25 @@ SCHEMA = pa.schema(
     ]
 )
 GONE = b""
-"""The value that takes an entry away."""
+"""The value that deletes an entry."""
 _TRIES_MAX = 20
 _CHAIN = "/memory"
 ALARMS_JOB = "edgewater_alarms"
 
 Entries = dict[str, bytes]
-"""Of one step. An entry is its kind and JSON: `key ["pump","t"]`, or `seq ["pump",123]` for the last seq read."""
+"""The encoded state of one step, by entry name.
+
+A name is a kind followed by JSON: `key ["pump","t"]` for a key's state, or `seq ["pump",123]` for the last seq read.
+"""
 
 
-def remembering(chains: Iterable[str]) -> list[str]:
-    """People's jobs that have a memory, by the names of a lake's chains."""
-    return sorted({name.removesuffix(_CHAIN) for name in chains if name.endswith(_CHAIN)} - {ALARMS_JOB})
+def remembering(position_names: Iterable[str]) -> list[str]:
+    """Return the users' jobs that have stored state, given the names of the lake's consumer positions."""
+    return sorted({name.removesuffix(_CHAIN) for name in position_names if name.endswith(_CHAIN)} - {ALARMS_JOB})
 
 
 class StoredMemory:
-    """Of one job; `load` it first."""
+    """The stored state of one job. Call `load()` before any other method."""
 
     def __init__(self, lake: Commits, job: str) -> None:
         self._lake = lake
@@ -55,26 +59,26 @@ class StoredMemory:
         self.transaction = 0
 
     def load(self) -> defaultdict[tuple[str, str], Entries]:
-        """(step, kind) -> entries. RetryError."""
+        """Return the stored entries by (step, kind). Raise RetryError if the lake cannot be read now."""
         self.transaction = self._lake.chain(self._chain, 0).transaction
         snapshot = self.snapshot()
-        found = defaultdict[tuple[str, str], Entries](dict)
+        state = defaultdict[tuple[str, str], Entries](dict)
         if JOB_MEMORY not in snapshot.tables:
-            return found
+            return state
         sql = f"""SELECT step, split_part(entry, ' ', 1) AS kind, entry, version, value FROM {JOB_MEMORY}_partials
             WHERE job = ? AND value IS NOT NULL ORDER BY version"""  # noqa: S608 - a constant
         rows = snapshot.query(sql, [self._job]).arrow()
         self._version = pc.max(rows["version"]).as_py() or 0
         for group in rows.group_by(["step", "kind"]).aggregate([]).to_pylist():
-            own = rows.filter((pc.field("step") == group["step"]) & (pc.field("kind") == group["kind"]))
-            entries = dict(zip(own["entry"].to_pylist(), own["value"].to_pylist(), strict=True))
+            group_rows = rows.filter((pc.field("step") == group["step"]) & (pc.field("kind") == group["kind"]))
+            entries = dict(zip(group_rows["entry"].to_pylist(), group_rows["value"].to_pylist(), strict=True))
             for name in [name for name, value in entries.items() if value == GONE]:
                 del entries[name]
-            found[group["step"], group["kind"]] = entries
-        return found
+            state[group["step"], group["kind"]] = entries
+        return state
 
     def snapshot(self) -> Snapshot:
-        """One that has the job's last transaction. RetryError: there is none yet."""
+        """Return a snapshot that includes the job's last transaction. Raise RetryError if that is not yet visible."""
         while (snapshot := self._lake.snapshot(held=False)).transaction < self.transaction:
             if self._lake.publish() < self.transaction:
                 raise RetryError(f"transaction {self.transaction} is not visible yet")
@@ -86,7 +90,10 @@ class StoredMemory:
         changed: Mapping[str, Entries],
         removals: Callable[[Snapshot], Mapping[str, Removal]] | None = None,
     ) -> None:
-        """One transaction with rows, and each step's entries that changed. RetryError: `load` again."""
+        """Commit result rows and each step's changed entries in one transaction.
+
+        After a RetryError, call `load()` again.
+        """
         rows = [
             {"job": self._job, "step": step, "entry": entry, "version": self._version + 1, "value": value}
             for step, entries in changed.items()
@@ -104,9 +111,9 @@ class StoredMemory:
             state=b"",
         )
         for _ in range(_TRIES_MAX):
-            gone = {} if removals is None else removals(self.snapshot())
+            planned_removals = {} if removals is None else removals(self.snapshot())
             try:
-                self.transaction = self._lake.commit(self._lake.prepare(appends, [link], removals=gone))
+                self.transaction = self._lake.commit(self._lake.prepare(appends, [link], removals=planned_removals))
             except FencedError as error:
                 if getattr(error, "reason", "") not in ("files", "schema"):
                     raise RetryError(f"another process runs job {self._job}, too: {error}") from None
@@ -115,4 +122,4 @@ class StoredMemory:
                 self._version += 1
                 self._lake.publish()
                 return
-        raise RetryError(f"the tables of job {self._job} are changed all the time")
+        raise RetryError(f"the tables of job {self._job} keep being changed by other writers")

@@ -1,4 +1,4 @@
-"""What steps with a memory returned, as rows for the lake's tables and for its dead letters."""
+"""Convert the results of stateful steps to rows for the lake's tables, and their failures to dead letters."""
 
 from __future__ import annotations
 
@@ -17,34 +17,37 @@ __all__ = ["fitting_results", "letters_of"]
 _UNFIT = (RejectError, pa.ArrowException, OverflowError, TypeError)
 
 
-def fitting_results(lake: Commits, found: Found) -> dict[str, pa.Table]:
-    """The results as their tables take them; those that they do not take are added to the failures."""
+def fitting_results(lake: Commits, output: Found) -> dict[str, pa.Table]:
+    """Return the results conformed to their tables. Rows that a table rejects are added to `output.failures`."""
     tables = {}
-    for table, given in found.results.items():
-        if (rows := _added(lake, table, None, given, found)) is not None:
+    for table, results in output.results.items():
+        if (rows := _added(lake, table, None, results, output)) is not None:
             tables[table] = rows
     return tables
 
 
 def _added(
-    lake: Commits, table: str, before: pa.Table | None, given: list[dict[str, Any]], found: Found
+    lake: Commits, table: str, accepted: pa.Table | None, results: list[dict[str, Any]], output: Found
 ) -> pa.Table | None:
+    """Append `results` to `accepted`, and isolate by bisection those that the table rejects."""
     try:
-        rows = lake.check(table, table_of(given))
-        return rows if before is None else pa.concat_tables([before, rows], promote_options="permissive")
+        rows = lake.check(table, table_of(results))
+        return rows if accepted is None else pa.concat_tables([accepted, rows], promote_options="permissive")
     except _UNFIT as error:
-        if len(given) == 1:
-            found.failures.append((given[0], f"table {table} does not take this result: {error}"))
-            return before
-    middle = len(given) // 2
-    return _added(lake, table, _added(lake, table, before, given[:middle], found), given[middle:], found)
+        if len(results) == 1:
+            output.failures.append((results[0], f"table {table} does not take this result: {error}"))
+            return accepted
+    middle = len(results) // 2
+    return _added(lake, table, _added(lake, table, accepted, results[:middle], output), results[middle:], output)
 
 
 def letters_of(job: str, failures: list[tuple[Row, str]]) -> pa.Table:
-    """A dead letter for each row, or result, with its reason."""
+    """Return one dead letter for each failed input row or rejected result."""
     rows = []
-    for row, why in failures:
-        # A result may have anything under these names.
-        origin = {name: row.get(name) for name in ("device", "epoch", "seq", "received_at") if why.startswith("step ")}
-        rows.append({**origin, "payload": msgspec.json.encode(dict(row), enc_hook=repr), "reason": why, "job": job})
+    for row, reason in failures:
+        # Only input rows have provenance. A result may have arbitrary values under these names.
+        origin = {
+            name: row.get(name) for name in ("device", "epoch", "seq", "received_at") if reason.startswith("step ")
+        }
+        rows.append({**origin, "payload": msgspec.json.encode(dict(row), enc_hook=repr), "reason": reason, "job": job})
     return pa.Table.from_pylist(rows, DEAD_LETTERS)

@@ -1,7 +1,9 @@
-"""Until when the lake has everything that the log took, also while nothing comes.
+"""Compute the watermark: the time up to which the lake has every record of the message log, even when it is idle.
 
-The log is asked where its partitions end. Once the lake has read that far, it has all that was received before.
-**Bounds**: the clocks of the log and of this machine may be SKEW apart.
+The tracker notes the time and the end offsets of the log's partitions. Once the lake has consumed up to those offsets,
+it has everything that was received before that time.
+
+Limits: the clocks of the message log and of this machine must differ by at most CLOCK_SKEW_MAX.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ SKEW = timedelta(seconds=5)
 
 
 class Landed:
-    """For one thread."""
+    """Tracks the watermark of one lake. Not thread-safe."""
 
     def __init__(self, lake: Commits, open_log: Callable[[], LogClient], clock: Clock) -> None:
         self._lake = lake
@@ -38,16 +40,23 @@ class Landed:
         self._asked: tuple[datetime, list[int]] | None = None
 
     def until(self, snapshot: Snapshot) -> datetime | None:
-        """A time before which every row that was received is in `snapshot`; None: not known yet. RetryError."""
+        """Return a time such that `snapshot` has every row received before it, or None if none is known yet.
+
+        Raise RetryError if the message log or the lake is unavailable.
+        """
         if self._asked is None:
             self._asked = as_time(self._clock.time_us()) - SKEW, self._ends()
-        at, ends = self._asked
-        read = {key: one.offset for key, one in self._lake.chains().items() if one.transaction <= snapshot.transaction}
-        read |= snapshot.held_offsets
-        if any(read.get((DEFAULT_JOB, partition), 0) < end for partition, end in enumerate(ends)):
+        watermark, ends = self._asked
+        consumed = {
+            key: position.offset
+            for key, position in self._lake.chains().items()
+            if position.transaction <= snapshot.transaction
+        }
+        consumed |= snapshot.held_offsets
+        if any(consumed.get((DEFAULT_JOB, partition), 0) < end for partition, end in enumerate(ends)):
             return None
         self._asked = None
-        return at
+        return watermark
 
     def _ends(self) -> list[int]:
         log = self._log = self._log or self._open_log()

@@ -77,7 +77,8 @@ def test_a_failure_shows_the_line_of_the_file(tmp_path: Path) -> None:
         ("from stream_jobs import Job\njob = Job('x')\n", r"my_alarms\.py:2: job x has nothing to do; put @job\.step"),
         (GOOD.replace('"alarms"', '"readings"', 1), r"my_alarms\.py:3: the job is named readings, as Edgewater's own"),
         (GOOD.replace("(rows)", "(rows, more)"), r"my_alarms\.py:5: step alarms takes \(rows, more\); a step takes"),
-        (GOOD.replace("def ", "async def "), r"my_alarms\.py:5: step alarms is no plain function; write `def alarms"),
+        (GOOD.replace("def ", "async def "),
+         r"my_alarms\.py:5: step alarms is not a plain function; write `def alarms"),
         (GOOD.replace('table="alarms"', 'table="dead_letters"'), r":5: table dead_letters is written by Edgewater's"),
         (GOOD.replace('stream="readings"', 'stream="Alarms"'), r":5: table alarms has every row of stream Alarms"),
         (GOOD.replace('table="alarms"', 'table="Alarms"'), r":5: table name 'Alarms' is not allowed; use at most 63"),
@@ -97,7 +98,7 @@ def test_files_that_cannot_be_one_are_refused(tmp_path: Path) -> None:
         load_job(tmp_path / "none.py")
     with pytest.raises(StopError, match="cannot be read: Is a directory"):
         load_job(tmp_path)
-    with pytest.raises(StopError, match="is no Python file"):
+    with pytest.raises(StopError, match="is not a Python file"):
         load_job(_written(tmp_path, GOOD, "job.txt"))
     with pytest.raises(StopError, match="the most is"):
         load_job(_written(tmp_path, "#" * (FILE_BYTES_MAX + 1)))

@@ -119,8 +119,8 @@ class TestWhatIsRefused:
             ("SELECT vale FROM readings", "did you mean value"),
             ("SELECT 1; SELECT 2", "one SELECT"),
             ("DELETE FROM readings", "one SELECT"),
-            ("SELECT * FROM t", "t reads t, which is written below it"),
-            ("SELECT * FROM later", "t reads later, which is written below it"),
+            ("SELECT * FROM t", "t reads t, which is defined below it"),
+            ("SELECT * FROM later", "t reads later, which is defined below it"),
         ],
     )
     def test_queries(self, query: str, why: str) -> None:
