@@ -1,10 +1,13 @@
-"""The worker: takes batches from the log and writes them to the lake, exactly once.
+"""The worker consumes batches from the message log and writes them to the lake exactly once.
 
-    faust_source -> service (buffer, pace, retries) -> decoding (dedup state, columns) -> step -> step_commit -> lake
+    faust_source -> service (buffering, timing, retries) -> decoding (deduplication) -> step -> step_commit -> lake
 
-Faust owns membership, assignment and consumption; everything else runs without it, in tests on lists of records.
+Faust handles group membership, partition assignment and fetching. Everything else is independent of Faust, and is
+tested on lists of records.
 
-**Delivery**: the lake's transactions say what was consumed. Rows, aggregates, dead letters, offsets and the dedup state
-change in one transaction; `kill -9` at any moment repeats at most what was not committed. **Bounds**:
-`buffer_bytes_max` bytes of messages, one step at a time, one committed transaction waiting to be published.
+Guarantees: the lake's transactions record what has been consumed. Rows, aggregates, dead letters, offsets and the
+deduplication state change in one transaction, so after `kill -9` only uncommitted work is repeated.
+
+Limits: the worker buffers `buffer_bytes_max` bytes of messages and processes one micro-batch at a time. At most one
+committed transaction waits to be published.
 """

@@ -1,7 +1,8 @@
-"""The rows of `dead_letters` and `skipped`: what could not be written, and what will never come.
+"""Build the rows of the tables `dead_letters` (rejected input) and `skipped` (batches that will never arrive).
 
-**Delivery**: appended in the same transaction as the offsets, so each appears exactly once. **Bounds**: a dead letter
-holds its whole message (at most LOG_RECORD_BYTES_MAX) and a bounded reason.
+Guarantees: the rows are committed in the same transaction as the offsets, so each appears exactly once.
+
+Limits: a dead letter holds its complete message (at most LOG_RECORD_BYTES_MAX) and a reason of bounded length.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ SKIPPED = "skipped"
 
 
 def dead_letter_rows(letters: Sequence[DeadLetter]) -> Any:
-    """One row a dead letter, in the columns of the lake's table."""
+    """Return a table with one row for each dead letter."""
     headers = [letter.header for letter in letters]
     columns = {
         "payload": [letter.record.value if letter.payload is None else letter.payload for letter in letters],
@@ -41,7 +42,7 @@ def dead_letter_rows(letters: Sequence[DeadLetter]) -> Any:
 
 
 def skipped_rows(entries: Sequence[SkippedRows]) -> Any:
-    """One row for each stream of each gap record."""
+    """Return a table with one row for each stream of each gap record."""
     assert all(entry.header.kind is Kind.SKIP for entry in entries)
     return pa.table(
         {
@@ -59,5 +60,5 @@ def skipped_rows(entries: Sequence[SkippedRows]) -> Any:
 
 
 def _text(reason: str) -> str:
-    """A traceback may quote anything, also text that is not UTF-8."""
+    """Escape characters that UTF-8 cannot encode, since a traceback can quote anything."""
     return reason.encode("utf-8", "backslashreplace").decode()

@@ -1,14 +1,15 @@
-"""From records to accepted batches: the dedup state decides, then bodies become columns; what cannot is a dead letter.
+"""Deduplicate the records of the message log and decode the accepted batches. Invalid records become dead letters.
 
-Batches of a stream that the job declares have its columns. Those of any other stream are grouped by the columns they
-were sent with, text being one type however it travelled: each group becomes one table.
+Batches of a declared stream must have the declared columns. Batches of other streams are grouped by the columns that
+they were sent with, and both string encodings count as one type. Each group later becomes one Arrow table.
 
-Records that nobody can decode, and what is skipped, are the default job's to keep; other jobs pass them over, and keep
-only what their own declarations refuse.
+Only the default job stores undecodable records and gap records. Other jobs skip them, and dead-letter only the batches
+that their own stream declarations reject.
 
-**Delivery**: The dedup state moves with every record, whatever it holds, so nothing that cannot be decoded stands in
-the way; its payload is kept with the reason. Only newly covered seqs are counted as skipped. **Bounds**: memory is that
-of the records and their decompressed bodies; a reason has at most 1,000 characters.
+Guarantees: the deduplication state advances with every record, so an undecodable record never blocks its partition. Its
+payload is stored with the reason. A gap record counts only the seqs that were not covered before.
+
+Limits: the records and their decompressed bodies are held in memory. A reason has at most 1,000 characters.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _REASON_CHARACTERS_MAX = 1000
 
 
 class Accepted(NamedTuple):
-    """A batch or gap record that the dedup state accepted; the verdict's seqs are those newly covered."""
+    """A batch or gap record that passed deduplication. `verdict` has the range of seqs that it newly covers."""
 
     record: Record
     header: Header
@@ -44,10 +45,11 @@ class Accepted(NamedTuple):
 
 
 class DeadLetter(NamedTuple):
-    """A message that cannot become rows, with where it was; no header: device, epoch and seq are None.
+    """A message that cannot be converted to rows and becomes a dead letter.
 
-    `job` put it aside, None: it is no job's fault. `topic` and `payload` are the log's and the record's but for what a
-    bridge put aside, where they are MQTT's.
+    Without a `header`, the dead letter has no device, epoch or seq. `job` is the job that rejected the message, or None
+    if no job is responsible. If a bridge rejected the message, `topic` and `payload` are those of the MQTT message.
+    Otherwise the message log's topic and the record's value are stored.
     """
 
     record: Record
@@ -59,7 +61,7 @@ class DeadLetter(NamedTuple):
 
 
 class SkippedRows(NamedTuple):
-    """Seqs of one stream that will never come; stream and rows are None where nobody knows."""
+    """A range of one stream's seqs that will never arrive. `stream` and `rows` are None if they are unknown."""
 
     header: Header
     seq_first: int
@@ -71,7 +73,7 @@ class SkippedRows(NamedTuple):
 
 @dataclass(slots=True)
 class Deduplicated:
-    """What the dedup state made of records."""
+    """The records that were accepted, those that were rejected, and a count of each outcome."""
 
     accepted: list[Accepted] = field(default_factory=list)
     dead_letters: list[DeadLetter] = field(default_factory=list)
@@ -80,7 +82,7 @@ class Deduplicated:
 
 @dataclass(slots=True)
 class Group:
-    """Batches of one stream that have the same columns, and the record of each."""
+    """Batches of one stream that have the same columns, with the record that each came from."""
 
     stream: str
     columns: StreamColumns
@@ -89,12 +91,12 @@ class Group:
 
 
 _Key = str | tuple[str, frozenset[tuple[str, str]]]
-"""A declared stream's name, or any other's with its columns."""
+"""The name of a declared stream, or the name of an undeclared stream together with its columns."""
 
 
 @dataclass(slots=True)
 class Decoded:
-    """Batches in groups, and everything that is not a batch."""
+    """The decoded batches in groups, the gaps, and the records that could not be decoded."""
 
     groups: dict[_Key, Group] = field(default_factory=dict)
     skipped: list[SkippedRows] = field(default_factory=list)
@@ -102,24 +104,24 @@ class Decoded:
 
 
 def dead_letter(record: Record, reason: str, header: Header | None, job: str | None = None) -> DeadLetter:
-    """With the reason cut to its bound."""
+    """Return a RejectedRecord whose reason is truncated to the limit."""
     return DeadLetter(record, reason[:_REASON_CHARACTERS_MAX], header, job)
 
 
 def _without_header(record: Record, problem: str) -> DeadLetter:
-    """A record without a header: what a bridge put aside, or bytes that nobody knows."""
+    """Reject a record without a header, which is either a bridge's dead letter or unrecognized bytes."""
     try:
-        found = decode_dead_letter(record.value)
+        from_bridge = decode_dead_letter(record.value)
     except DecodeError:
         return dead_letter(record, problem, None)
-    reason = found.reason
-    if found.payload_bytes > len(found.payload):
-        reason += f" (the first {len(found.payload)} of its {found.payload_bytes} bytes are kept)"
-    return DeadLetter(record, reason, None, None, found.topic, found.payload)
+    reason = from_bridge.reason
+    if from_bridge.payload_bytes > len(from_bridge.payload):
+        reason += f" (the first {len(from_bridge.payload)} of its {from_bridge.payload_bytes} bytes are kept)"
+    return DeadLetter(record, reason, None, None, from_bridge.topic, from_bridge.payload)
 
 
 def deduplicate(dedup: PartitionDedup, records: Iterable[Record], into: Deduplicated) -> None:
-    """Take `dedup` over the records of its partition, in offset order."""
+    """Apply the records of one partition to `dedup`, in offset order, and add the outcome to `into`."""
     for record in records:
         header: Header | None
         try:
@@ -141,7 +143,7 @@ def deduplicate(dedup: PartitionDedup, records: Iterable[Record], into: Deduplic
 
 
 def decode(accepted: Iterable[Accepted], job: Job) -> Decoded:
-    """Columns of every accepted batch that `job` reads, and what the gap records say."""
+    """Decode the accepted batches of the streams that `job` reads. For the default job, decode gap records too."""
     decoded = Decoded()
     for item in accepted:
         try:
@@ -162,16 +164,16 @@ def decode(accepted: Iterable[Accepted], job: Job) -> Decoded:
 def _batch(item: Accepted, job: Job, decoded: Decoded) -> None:
     header = item.header
     batch = batch_of(header, decode_columns(header, item.body), item.record.append_time_ms * 1000)
-    wanted = job.streams.get(header.stream)
+    declared = job.streams.get(header.stream)
     try:
-        if wanted is None:
+        if declared is None:
             group, columns = _as_sent(header.stream, batch.columns, decoded)
         else:
-            columns = fitting(batch.columns, wanted)
-            found = decoded.groups.get(header.stream)
-            group = found or decoded.groups.setdefault(header.stream, Group(header.stream, wanted))
+            columns = fitting(batch.columns, declared)
+            existing = decoded.groups.get(header.stream)
+            group = existing or decoded.groups.setdefault(header.stream, Group(header.stream, declared))
     except RejectError as error:
-        # What every job knows is refused once, by the default job.
+        # Every job declares the built-in streams, so only the default job dead-letters their invalid batches.
         if job.is_default or header.stream not in KNOWN_STREAMS:
             decoded.dead_letters.append(dead_letter(item.record, str(error), header, job.name))
         return
@@ -180,7 +182,10 @@ def _batch(item: Accepted, job: Job, decoded: Decoded) -> None:
 
 
 def _as_sent(stream: str, columns: list[Column], decoded: Decoded) -> tuple[Group, list[Column]]:
-    """The group of `columns`, and they in its order. RejectError: no table could have them."""
+    """Return the group for `columns`, and the columns in that group's order.
+
+    Raise RejectError if the stream's name or columns cannot be used for a table.
+    """
     types = {column.name: "string" if column.type == "dictionary" else column.type for column in columns}
     key = (stream, frozenset(types.items()))
     group = decoded.groups.get(key)
@@ -190,8 +195,8 @@ def _as_sent(stream: str, columns: list[Column], decoded: Decoded) -> tuple[Grou
         check_stream_columns(stream, types)
         group = decoded.groups[key] = Group(stream, types)
     if list(types) != list(group.columns):
-        named = {column.name: column for column in columns}
-        columns = [named[name] for name in group.columns]
+        by_name = {column.name: column for column in columns}
+        columns = [by_name[name] for name in group.columns]
     return group, columns
 
 
@@ -201,17 +206,17 @@ def _unknown(item: Accepted) -> SkippedRows:
 
 
 def _skipped(item: Accepted) -> list[SkippedRows]:
-    """One entry a stream: the newly covered seqs it had, from its first to its last."""
-    found: dict[str, SkippedRows] = {}
+    """Return one entry per stream, with the first and last of its newly covered seqs."""
+    by_stream: dict[str, SkippedRows] = {}
     for entry in decode_skipped(item.header, item.body):
         if entry.seq < item.verdict.seq_first:
             continue
-        before = found.get(entry.stream)
-        if before is None:
+        previous = by_stream.get(entry.stream)
+        if previous is None:
             received_at_us = item.record.append_time_ms * 1000
-            found[entry.stream] = SkippedRows(
+            by_stream[entry.stream] = SkippedRows(
                 item.header, entry.seq, entry.seq, entry.stream, entry.rows, received_at_us
             )
         else:
-            found[entry.stream] = before._replace(seq_last=entry.seq, rows=(before.rows or 0) + entry.rows)
-    return list(found.values()) or [_unknown(item)]
+            by_stream[entry.stream] = previous._replace(seq_last=entry.seq, rows=(previous.rows or 0) + entry.rows)
+    return list(by_stream.values()) or [_unknown(item)]

@@ -1,7 +1,9 @@
-"""Rows that are older than their table keeps them: counted, and told once to whoever brings them in.
+"""Count incoming rows that are already older than their table's retention, and alert once per table and device.
 
-A function that returns rows of last year, a mapping or a replay of old files: all is written, and soon gone again.
-**Bounds**: TOLD_MAX devices are told about.
+A function, a mapping or a replay of old files can deliver such rows. They are written, but maintenance soon deletes
+them.
+
+Limits: alerts stop after ALERTED_DEVICES_MAX devices.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ _NAMED = 3
 
 
 class PastRetention:
-    """`retention_s`: table -> how long it keeps rows."""
+    """Checks appended rows against `retention_s`, the retention period of each table."""
 
     def __init__(self, retention_s: Mapping[str, int], clock: Clock, alarm: Callable[[str], None]) -> None:
         self.rows = 0
@@ -34,33 +36,33 @@ class PastRetention:
         self._told: set[tuple[str, str]] = set()
 
     def written(self, appends: Mapping[str, pa.Table]) -> None:
-        """Look at what one transaction appended."""
+        """Count and report the expired rows among those that one transaction appended."""
         for table in self._retention_s.keys() & appends.keys():
-            old = self._old(table, appends[table])
-            if not old.num_rows:
+            expired = self._old(table, appends[table])
+            if not expired.num_rows:
                 continue
-            self.rows += old.num_rows
-            devices = pc.unique(old["device"]).to_pylist() if "device" in old.column_names else [""]
-            new = [name for name in devices if (table, name or "") not in self._told]
-            if new and len(self._told) < TOLD_MAX:
-                self._told.update((table, name or "") for name in new)
-                self._tell(table, old.num_rows, [quoted(name) for name in new if name])
+            self.rows += expired.num_rows
+            devices = pc.unique(expired["device"]).to_pylist() if "device" in expired.column_names else [""]
+            new_devices = [name for name in devices if (table, name or "") not in self._told]
+            if new_devices and len(self._told) < TOLD_MAX:
+                self._told.update((table, name or "") for name in new_devices)
+                self._tell(table, expired.num_rows, [quoted(name) for name in new_devices if name])
 
     def _old(self, table: str, rows: pa.Table) -> pa.Table:
         name = time_column(columns_of(rows.schema, table))
         if name is None:
             return rows.slice(0, 0)
-        before_us = self._clock.time_us() - self._retention_s[table] * 1_000_000
-        old = pc.less(rows[name], pa.scalar(before_us, pa.timestamp("us", rows.schema.field(name).type.tz)))
-        if UNSET_CLOCK in rows.column_names:  # these count by when they were received
-            old = pc.and_(old, pc.is_null(rows[UNSET_CLOCK]))
-        return rows.filter(old)
+        cutoff_us = self._clock.time_us() - self._retention_s[table] * 1_000_000
+        is_expired = pc.less(rows[name], pa.scalar(cutoff_us, pa.timestamp("us", rows.schema.field(name).type.tz)))
+        if UNSET_CLOCK in rows.column_names:  # Rows from an unset clock expire by their time of receipt.
+            is_expired = pc.and_(is_expired, pc.is_null(rows[UNSET_CLOCK]))
+        return rows.filter(is_expired)
 
     def _tell(self, table: str, rows: int, devices: list[str]) -> None:
-        whose = f" of {', '.join(devices[:_NAMED])}" if devices else ""
-        whose += f" and {len(devices) - _NAMED} other devices" if len(devices) > _NAMED else ""
+        origin = f" of {', '.join(devices[:_NAMED])}" if devices else ""
+        origin += f" and {len(devices) - _NAMED} other devices" if len(devices) > _NAMED else ""
         days = self._retention_s[table] / 86_400
         self._alarm(
-            f"{rows:,} rows{whose} are older than the {days:g} days that table {table} keeps, and are taken out of it "
-            "again; to keep such rows, raise retention in [worker]"
+            f"{rows:,} rows{origin} are older than the {days:g} days that table {table} keeps, and will be deleted; "
+            "to keep such rows, raise retention in [worker]"
         )

@@ -1,17 +1,20 @@
-"""Faust as Edgewater uses it: membership, assignment and consumption of `edgewater.batches`; the only module that
-imports it.
+"""Consume `edgewater.batches` with Faust, which handles group membership and partition assignment.
 
-Records go to the taker in the pieces in which they were fetched: as events of a stream each costs more than reading
-what is in it. What is read next after an assignment comes from the lake, not from the group's offsets: `perform_seek`,
-which Faust calls when a rebalance is over, takes the partitions up and seeks.
-What it commits to the group, for lag displays, is what the lake has. No tables, no changelogs, no web server, no
-producer, and no codec that could run what a message says: the pickle codecs are removed before anything is read.
+This is the only module that imports Faust. Records go to the sink in the chunks in which they were fetched, because
+turning each into a stream event would cost more than decoding it.
 
-**Delivery**: whatever Faust repeats or skips, the buffer takes a record only at the offset expected, and seeks back for
-it. When the log goes away and comes back the consumer connects again by itself; when Faust itself fails, `run` ends
-with StopError, so that a supervisor starts the process again.
-**Bounds**: what was fetched at once, at most FETCH_BYTES_MAX a partition, and as much that is fetched meanwhile, beyond
-what the worker buffers; `close` ends within its timeout.
+After a rebalance, Faust calls `perform_seek`, which restores the partitions from the lake and seeks to the lake's
+offsets instead of the group's. The lake's offsets are also committed to the group, for tools that display lag.
+
+Faust's tables, changelogs, web server and producer are not used. The pickle codecs are removed before anything is read,
+so that no message can execute code.
+
+Guarantees: if Faust repeats or skips records, the buffer still accepts only the expected offset, and the worker seeks
+back to it. The consumer reconnects by itself after an outage of the log. If Faust fails, `run` raises StopError so that
+a supervisor restarts the process.
+
+Limits: in addition to the worker's buffer, memory holds the current fetch and the next one, each with at most
+FETCH_BYTES_MAX per partition. `close` returns within its timeout.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ _POLL_INTERVAL_MAX_S = 24 * 3600.0
 _FETCH_S = 1.0
 _LITTLE_BYTES = 16 * limits.KIB
 _GATHER_SHARE = 0.2
-"""Of the time between two transactions."""
+"""The delay after a small fetch, as a fraction of the commit interval."""
 _HEARTBEATS_A_SESSION = 5
 _METADATA_MAX_AGE_MS = 3000
 """How soon a worker learns of added partitions."""
@@ -56,7 +59,7 @@ _log = logging.getLogger("edgewater.worker")
 
 
 class Taker(Protocol):
-    """Who takes the records; see `worker.service.WorkerService`."""
+    """Receives assignments and records from Faust. See `stream_jobs.worker.service.WorkerService`."""
 
     def revoked(self) -> None: ...
 
@@ -68,13 +71,13 @@ class Taker(Protocol):
 
 
 def remove_pickle() -> None:
-    """Take every codec out of Faust's registry that unpickles; asking for one is then a LookupError."""
+    """Remove the pickle codecs from Faust's registry, so that requesting one raises LookupError."""
     for name in [name for name in codecs.codecs if "pickle" in name]:
         del codecs.codecs[name]
 
 
 class _Unread(dict[TP, "int | None"]):
-    """Faust's memory of what it read, which forgets: after a seek it would drop records that are wanted again."""
+    """Replaces Faust's map of read offsets and stores nothing. Otherwise Faust would drop records after a seek back."""
 
     def __missing__(self, key: TP) -> None:
         return None
@@ -87,7 +90,7 @@ class _Unread(dict[TP, "int | None"]):
 
 
 class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
-    """Faust's consumer, whose positions are the lake's."""
+    """A Faust consumer that takes its offsets from the lake."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -98,7 +101,7 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
         self._group_offsets: dict[int, int] = {}
 
     async def perform_seek(self) -> None:
-        """Seek to what the lake has not consumed yet; taken up once an assignment."""
+        """Restore the assigned partitions and seek to the lake's offsets, once per assignment."""
         async with self._taking_up:
             generation = self.app.consumer_generation_id
             numbers = [tp.partition for tp in self.assignment() if tp.topic == LOG_BATCHES]
@@ -111,52 +114,57 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
                 await self.seek_all(positions)
 
     async def on_partitions_revoked(self, revoked: set[TP]) -> None:
-        """Drop what is in hand before anything else: it may be somebody else's from now on."""
+        """Discard buffered records first, because another worker may own their partitions from now on."""
         self._taken_generation = None
         self.taker.revoked()
         await super().on_partitions_revoked(revoked)
 
     async def seek_all(self, positions: Mapping[int, int]) -> None:
-        """Read on at these offsets; those of partitions lost meanwhile are passed over."""
+        """Seek to these offsets, ignoring partitions that are no longer assigned."""
 
         async def seek() -> None:
             for tp in self.assignment():
                 if tp.topic == LOG_BATCHES and tp.partition in positions:
                     await self._seek(tp, positions[tp.partition])
 
-        # Faust would seek in this thread, and take from aiokafka's what that is just handing out: a KeyError there.
+        # Faust would seek in this thread and remove data that aiokafka's thread is just returning, which raises
+        # KeyError there.
         await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(seek(), self._thread.thread_loop))
 
     async def force_commit(self, *_: Any, **__: Any) -> bool:
-        """Tell the group how far the lake is."""
+        """Commit the lake's offsets to the consumer group."""
         assigned = {tp.partition: tp for tp in self.assignment() if tp.topic == LOG_BATCHES}
-        news = {
+        changed = {
             number: offset
             for number, offset in self.taker.positions(list(assigned)).items()
             if self._group_offsets.get(number) != offset
         }
-        if not news or not await self._commit({assigned[number]: offset for number, offset in news.items()}):
+        if not changed or not await self._commit({assigned[number]: offset for number, offset in changed.items()}):
             return False
-        self._group_offsets.update(news)
+        self._group_offsets.update(changed)
         return True
 
     async def _drain_messages(self, fetcher: Any) -> None:
-        """Faust's loop of reading, without a task, a wait and an event for each record."""
+        """Replace Faust's fetch loop with one that needs no task, wait or event for each record."""
         try:
             while not (self.should_stop or fetcher.should_stop):
-                found, _ = await self._wait_next_records(_FETCH_S)
+                fetched, _ = await self._wait_next_records(_FETCH_S)
                 generation = self.app.consumer_generation_id
-                for tp, records in (found or {}).items():
+                for tp, records in (fetched or {}).items():
                     if not self.flow_active or generation != self.app.consumer_generation_id:
-                        break  # these may be another's by now
-                    taken = [Record(tp.partition, one.offset, one.timestamp, one.value or b"") for one in records]
-                    # A buffer that is full must not hold a rebalance up.
-                    await self.wait_first(self._offer(taken), self.suspend_flow.wait())
+                        break  # Another worker may own these partitions by now.
+                    chunk = [
+                        Record(tp.partition, message.offset, message.timestamp, message.value or b"")
+                        for message in records
+                    ]
+                    # A full buffer must not block a rebalance.
+                    await self.wait_first(self._offer(chunk), self.suspend_flow.wait())
                 if (
-                    found
-                    and sum(len(one.value or b"") for records in found.values() for one in records) < _LITTLE_BYTES
+                    fetched
+                    and sum(len(message.value or b"") for records in fetched.values() for message in records)
+                    < _LITTLE_BYTES
                 ):
-                    # The log answers as soon as it has one record: what comes meanwhile costs no request of its own.
+                    # The log responds as soon as it has one record. Waiting lets the next request fetch several.
                     await self.sleep(self.app.gather_s)  # type: ignore[attr-defined]
         except self.consumer_stopped_errors:
             if not self.transport.app.should_stop:
@@ -171,24 +179,23 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
             raise
 
     async def verify_all_partitions_active(self) -> None:
-        """Nothing: Faust's watchdog counts acknowledgements, which are the lake's here."""
+        """Disable Faust's watchdog. It counts acknowledgements, and here the lake tracks progress instead."""
 
 
 class _LakeTransport(Transport):  # type: ignore[misc,unused-ignore]
-    """Faust's Kafka transport with our consumer."""
+    """Faust's Kafka transport with `_LakeConsumer` as its consumer."""
 
     Consumer = _LakeConsumer
 
 
 class _NoTables(TableManager):  # type: ignore[misc,unused-ignore]
-    """Faust gives an application's tables a second to appear before it joins the group; there are none."""
+    """Skips the second that Faust waits for tables to be declared before it joins the group. There are no tables."""
 
-    async def sleep(self, *_: Any, **__: Any) -> None:
-        """Go on at once."""
+    async def sleep(self, *_: Any, **__: Any) -> None: ...
 
 
 class _App(faust.App):  # type: ignore[misc,unused-ignore]
-    """Faust's application, which keeps nothing on this machine."""
+    """A Faust application that creates no local directories."""
 
     taker: Taker
     failed: Callable[[BaseException], None]
@@ -199,12 +206,12 @@ class _App(faust.App):  # type: ignore[misc,unused-ignore]
 
 
 def group_of(job: str) -> str:
-    """The consumer group of a job's workers."""
+    """Return the name of the consumer group that a job's workers share."""
     return f"edgewater-{job}"
 
 
 class FaustSource:
-    """Records of the partitions that the group gives this worker, one at a time to the taker."""
+    """Delivers the records of this worker's assigned partitions to a sink, one at a time."""
 
     def __init__(self, settings: WorkerSettings, job: str) -> None:
         remove_pickle()
@@ -215,30 +222,31 @@ class FaustSource:
         self._app.gather_s = settings.commit_interval_s * _GATHER_SHARE
         self._app.transport = _LakeTransport(self._app.conf.broker, self._app)
 
-    def attach(self, taker: Taker) -> None:
-        """Who takes the records; once, before `run`."""
-        self._app.taker = taker
+    def attach(self, sink: Taker) -> None:
+        """Set the sink. Call this once, before `run()`."""
+        self._app.taker = sink
         topic = self._app.topic(
             LOG_BATCHES, key_type=bytes, value_type=bytes, key_serializer="raw", value_serializer="raw", acks=False
         )
 
         async def subscribe(stream: Any) -> None:
-            """Faust assigns the partitions of topics that an agent reads; their records go past it to the taker."""
+            """Exist only because Faust assigns the topics that an agent reads. Records bypass this agent."""
             async for event in stream.events():
                 raise AssertionError(f"a record of {event.message.topic} came as an event")
 
         self._app.agent(topic, name="edgewater-take")(subscribe)
-        # Now, and not when the agent runs: a topic that comes after the first subscription waits 45 s for the next.
+        # Add the topic now instead of when the agent starts. A topic that misses the first subscription waits 45 s for
+        # the next.
         self._app.topics.add(topic)
 
         async def assigned(_: Any, assigned: set[TP], **__: Any) -> None:
             if not assigned:
-                await taker.assigned([])
+                await sink.assigned([])
 
         self._app.on_partitions_assigned.connect(assigned, weak=False)
 
     async def run(self) -> None:
-        """Until `close`; StopError when Faust fails."""
+        """Consume until `close()` is called. Raise StopError if Faust fails."""
         self._app.on_startup_finished = None
         await self._app.start()
         stopped = asyncio.create_task(self._app.wait_until_stopped())
@@ -259,22 +267,22 @@ class FaustSource:
         self._stopped.set()
 
     async def close(self, timeout_s: float) -> None:
-        """Leave the log. What does not end in time is left to the end of the process."""
+        """Stop Faust. Anything that does not stop within the timeout is left running until the process exits."""
         self._stopped.set()
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._app.stop(), timeout_s)
 
     async def seek(self, positions: Mapping[int, int]) -> None:
-        """Go on at these offsets."""
+        """Continue reading at these offsets."""
         await self._app.consumer.seek_all(positions)
 
     def end_offset(self, partition: int) -> int | None:
-        """The offset after the partition's last record, as far as known."""
+        """Return the partition's last known end offset, or None if it is unknown."""
         try:
-            found = self._app.consumer.highwater(TP(LOG_BATCHES, partition))
+            highwater = self._app.consumer.highwater(TP(LOG_BATCHES, partition))
         except (KafkaError, faust.exceptions.FaustError, AssertionError):
-            return None  # not assigned now
-        return None if found is None else int(found)
+            return None  # The partition is not currently assigned.
+        return None if highwater is None else int(highwater)
 
 
 def _app(settings: WorkerSettings, job: str) -> Any:
@@ -284,14 +292,14 @@ def _app(settings: WorkerSettings, job: str) -> Any:
         group_of(job),
         broker=broker,
         broker_credentials=None if context is None else faust.SSLCredentials(context),
-        # No `consumer_group_instance_id`: a static member that comes back gets what it had, even if that was nothing,
-        # and nobody divides anew. A lone worker can then stay without partitions.
+        # `consumer_group_instance_id` is not set on purpose. A static member that rejoins gets its previous assignment
+        # without a rebalance, even an empty one, so a lone worker could be left without partitions.
         broker_client_id=f"edgewater-{settings.name}",
         broker_session_timeout=settings.session_timeout_s,
         broker_heartbeat_interval=settings.session_timeout_s / _HEARTBEATS_A_SESSION,
         broker_rebalance_timeout=max(10.0, settings.session_timeout_s),
         broker_request_timeout=max(_REQUEST_TIMEOUT_S, settings.session_timeout_s, settings.lake_timeout_s + 30),
-        # How long a lake that cannot may hold consumption up before the worker gives its partitions back.
+        # An unavailable lake may block consumption for this long before the worker gives up its partitions.
         broker_max_poll_interval=_POLL_INTERVAL_MAX_S,
         broker_commit_interval=_COMMIT_INTERVAL_S,
         broker_check_crcs=True,

@@ -1,7 +1,9 @@
-"""How old rows are when they can be queried: publish time less the device's `ts`, and less the log's append time.
+"""Measure end-to-end latency: the time from a row's `ts`, and from the log's append time, until it can be queried.
 
-**Delivery**: a measurement only; it starts anew with the process. **Bounds**: a sample of some 1,000 evenly spaced rows
-of each transaction, of the last WINDOW_TRANSACTIONS transactions and WINDOW_S seconds.
+The measurements are not persisted.
+
+Limits: about 1,000 evenly spaced rows of each transaction are sampled. The window covers at most WINDOW_TRANSACTIONS
+transactions and WINDOW_S seconds.
 """
 
 from __future__ import annotations
@@ -20,19 +22,19 @@ WINDOW_S = 30.0
 
 
 class Freshness:
-    """Quantiles over a sliding window of transactions."""
+    """Computes latency quantiles over a sliding window of transactions."""
 
     def __init__(self) -> None:
         self._window: deque[tuple[float, int, Any, Any]] = deque(maxlen=WINDOW_TRANSACTIONS)
 
     def published(self, at_us: int, now_s: float, samples: Sequence[tuple[Any, Any]]) -> None:
-        """A transaction became visible at `at_us`; `samples` are (ts, received_at) columns of some of its rows."""
+        """Record that rows became visible at `at_us`. `samples` has the (ts, received_at) columns of some of them."""
         for ts, received_at in samples:
             self._window.append((now_s, at_us, ts.cast(pa.int64()), received_at.cast(pa.int64())))
 
     def report(self, now_s: float) -> dict[str, float | None]:
-        """p50 and p99 in seconds, None before the first rows: since `ts`, and since the log took them."""
-        # A copy, since another thread publishes meanwhile.
+        """Return p50 and p99 in seconds, measured from `ts` and from the append time. They are None without samples."""
+        # Iterate over a copy, because another thread appends concurrently.
         recent = [entry for entry in tuple(self._window) if entry[0] >= now_s - WINDOW_S]
         p50, p99 = _quantiles([(at_us, ts) for _, at_us, ts, _ in recent])
         log_p50, log_p99 = _quantiles([(at_us, received) for _, at_us, _, received in recent])
@@ -42,9 +44,9 @@ class Freshness:
 def _quantiles(parts: Sequence[tuple[int, Any]]) -> tuple[float | None, float | None]:
     if not parts:
         return None, None
-    # A device's clock may say anything; unchecked arithmetic wraps instead of raising.
+    # A device's clock can have any value. Unchecked arithmetic wraps around instead of raising.
     chunks = [chunk for at_us, part in parts for chunk in pc.subtract(at_us, part).chunks]
-    ages = pa.chunked_array(chunks, type=pa.int64())  # rows of devices whose clock is not set have no age
-    found = pc.quantile(ages, q=[0.5, 0.99]).to_pylist()
-    p50, p99 = (None if value is None else round(value / 1_000_000, 6) for value in found)
+    ages = pa.chunked_array(chunks, type=pa.int64())  # Rows from an unset clock have no age, so `chunks` may be empty.
+    quantiles = pc.quantile(ages, q=[0.5, 0.99]).to_pylist()
+    p50, p99 = (None if value is None else round(value / 1_000_000, 6) for value in quantiles)
     return p50, p99

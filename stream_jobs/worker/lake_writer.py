@@ -1,12 +1,14 @@
-"""The worker's access to log and lake: takes partitions up, runs steps, commits and publishes them.
+"""Perform the worker's blocking I/O: restore partitions, process micro-batches, and commit and publish them.
 
-One thread runs steps, another publishes, so that the Parquet of the next transaction is written meanwhile. The first
-waits for the second before it hands over the next: publishing is never more than one transaction behind.
+One thread processes micro-batches and another publishes, so the next transaction's Parquet files are written while the
+previous transaction is published. The first thread waits for the second before it hands over a transaction, so
+publishing is at most one transaction behind.
 
-**Delivery**: after FencedError or GivenUpError the state in memory is worthless; the caller takes the partitions up
-again. A transaction that was committed and not published is published by whoever comes next. **Bounds**: both threads
-can be interrupted while they wait for the lake. A lake with TABLES_MAX tables gets no new ones from here: what would
-make one is a dead letter.
+Guarantees: after FencedError or AbandonedError the in-memory state is invalid, and the caller must restore the
+partitions again. A transaction that was committed but not published is published by the next writer.
+
+Limits: both threads can be interrupted while they wait for the lake. Once the lake has TABLES_MAX tables, rows that
+would create another become dead letters.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system import tracing
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
+from edgewater.text.plurals import count_of
 from lake.tables.schema import KNOWN_TABLES
 from stream_jobs.jobs.append_buffer import Check, Rows
 from stream_jobs.jobs.job import Job
@@ -48,16 +51,16 @@ T = TypeVar("T")
 REFUSALS_MAX = 5
 _STARTS_MAX = 3
 TABLES_MAX = 1000
-"""Tables of a lake beyond which rows make no new one: somebody names streams after what changes."""
+"""Incoming rows create no tables beyond this number. It guards against streams that are named after changing values."""
 _TOLD_INTERVAL_S = 10.0
 _TOLD_CHARACTERS_MAX = 300
 _FAILING_S = 10.0
-"""A step that failed works again when it had rows so long after."""
+"""A step counts as recovered when it processes rows without error at least this long after its last failure."""
 
 
 @dataclass(slots=True)
 class Counts:
-    """What this process has written since it started."""
+    """Totals of what this process has written since it started."""
 
     rows: int = 0
     batches: int = 0
@@ -69,7 +72,7 @@ class Counts:
     """The streams seen in the log, about TABLES_MAX at most. Replaced, not changed, because another thread reads it."""
 
     def add(self, result: StepResult) -> None:
-        """Count one step."""
+        """Add the counts of one micro-batch."""
         if not result.streams <= self.streams and len(self.streams) < TABLES_MAX:
             self.streams |= result.streams
         self.rows += result.rows
@@ -80,7 +83,10 @@ class Counts:
 
 
 class LakeWriter:
-    """The worker's work on partitions. `take_up` and `step` are for one thread at a time."""
+    """Writes one job's records to the lake.
+
+    Only one thread at a time may call `restore_partitions()` and `write_micro_batch()`.
+    """
 
     def __init__(
         self,
@@ -96,8 +102,12 @@ class LakeWriter:
         retention_s: Mapping[str, int] | None = None,
         held_s: float = 0.0,
     ) -> None:
-        """`check` and `tables` (the names of those that there are) are the lake's; `retention_s` is by table; `held_s`
-        as `Holding` has it."""
+        """Create a writer.
+
+        `link` builds the lake's update of a consumer position. `check` conforms rows to a table of the lake, and
+        `tables` lists the existing tables. `retention_s` is the retention period by table. `held_s` is how long rows
+        may stay uncommitted (see `OpenTransaction`).
+        """
         self.job_name = job.name
         self.counts = Counts()
         self.phases = Phases()
@@ -119,15 +129,15 @@ class LakeWriter:
         self._log_client: LogView | None = None
         self._clients = 0
         self._taken_up_over = (0, 0)
-        """The client, and how many connections it had begun, when the partitions were taken up."""
+        """The client generation and that client's connection count at the time the partitions were restored."""
         self._found_problems: dict[int, str] = {}
-        """Partition -> what was wrong with it when it was taken up last."""
+        """The problem that was found when each partition was last restored."""
         self._first_table: Sequence[int] | None = None
         self._held_s = held_s
         self._holding = Holding(held_s)
         self._refusals = 0
         self.failing: dict[str, dict[str, Any]] = {}
-        """The steps that fail now, for the status: how many batches, why, when last."""
+        """The steps that are currently failing, for the status file: batch count, last error and its time."""
         self._failed: Counter[str] = Counter()
         self._told_at_s: dict[str, float] = {}
         self._woken = threading.Event()
@@ -139,11 +149,11 @@ class LakeWriter:
         self._unpublished: deque[tuple[int, Sequence[tuple[Any, Any]]]] = deque(maxlen=WINDOW_TRANSACTIONS)
 
     def wake(self) -> None:
-        """End a pause between tries, so that it is looked again whether anybody still waits."""
+        """Interrupt the current backoff, so that the retry loop checks whether it should abort."""
         self._woken.set()
 
     def close(self) -> None:
-        """Wait for the applying under way, close the connection to the log, let another worker apply from now on."""
+        """Wait for publishing to finish, disconnect from the message log, and release the lake's leader lease."""
         with self._closing:
             self._closed = True
         self._applier.shutdown(wait=True)
@@ -151,13 +161,16 @@ class LakeWriter:
         try:
             self._lake.close()
         except RetryError as error:
-            _log.warning("the lake's lease was not given back: %s", error)
+            _log.warning("could not release the lake's lease: %s", error)
 
     # Partitions
 
-    def take_up(self, numbers: Sequence[int], given_up: Callable[[], bool]) -> dict[int, Partition]:
-        """The partitions as the lake has them, each at the offset to read from. GivenUpError once `given_up()`."""
-        return repeated(lambda: self._take_up(numbers), given_up, self._woken, self._report)
+    def take_up(self, numbers: Sequence[int], should_abort: Callable[[], bool]) -> dict[int, Partition]:
+        """Return the partitions as the lake has them, each at the offset to read from.
+
+        Retry until this succeeds, or raise AbandonedError once `should_abort()` returns True.
+        """
+        return repeated(lambda: self._take_up(numbers), should_abort, self._woken, self._report)
 
     def _take_up(self, numbers: Sequence[int]) -> dict[int, Partition]:
         try:
@@ -168,34 +181,34 @@ class LakeWriter:
             self._handovers.forget()
             for _ in range(_STARTS_MAX):
                 connections = log.connections
-                found = self._restored(log, numbers)
+                restored = self._restored(log, numbers)
                 if log.connections == connections:
                     break
             else:
-                raise RetryError("the log was started again while it was asked")
+                raise RetryError("the log restarted while the partitions were being restored")
             self._taken_up_over = self._clients, connections
-            for number, (_, problem) in found.items():
-                # Until the next step is in the lake, each taking up finds the same.
+            for number, (_, problem) in restored.items():
+                # Every restore finds the same problem until the next commit, so alert only once.
                 if problem and problem != self._found_problems.get(number):
                     self._alarm(problem)
                 self._found_problems[number] = problem
             crash_point("worker.take_up.after")
-            return {number: partition for number, (partition, _) in found.items()}
+            return {number: partition for number, (partition, _) in restored.items()}
         except (RetryError, FencedError) as error:
             self._forget_log()
             if isinstance(error, FencedError):
-                raise RetryError(f"the log changed while it was asked: {error}") from None
+                raise RetryError(f"the log changed while the partitions were being restored: {error}") from None
             raise
 
     def _restored(self, log: LogView, numbers: Sequence[int]) -> dict[int, tuple[Partition, str]]:
         first_table = self._first_table or self._table_1(log)
-        found = {}
+        restored = {}
         for number in numbers:
             head = self._lake.chain(self._job.name, number)
             others = partial(self._others, log, number)
             later = partial(read_later, log, number)
-            found[number] = restore(number, head, read_facts(log, number, head), first_table, others, later)
-        return found
+            restored[number] = restore(number, head, read_facts(log, number, head), first_table, others, later)
+        return restored
 
     def _others(self, log: LogView, number: int) -> list[Any]:
         count = log.partition_count(LOG_BATCHES)
@@ -220,101 +233,115 @@ class LakeWriter:
             self._log_client = None
 
     def first_offset(self, number: int, offset: int, end: int) -> int:
-        """The offset of the partition's first record from `offset` on, below `end`, as another reader sees the log."""
+        """Return the first existing offset in `range(offset, end)`, or `end`. This reads independently of Faust."""
         return next((record.offset for record in self._log().read(LOG_BATCHES, number, offset, end)), end)
 
     def log_start(self, number: int) -> int:
-        """The offset of the first record that the log still has of a partition."""
+        """Return the offset of the oldest record that the log still has in a partition."""
         return self._asking(lambda: self._log().offsets(LOG_BATCHES, number)[0])
 
-    # Shards that move
+    # Shard handovers
 
     def split(
         self,
         partitions: Mapping[int, Partition],
         records: Mapping[int, Sequence[Record]],
-        given_up: Callable[[], bool],
+        should_abort: Callable[[], bool],
     ) -> tuple[dict[int, Sequence[Record]], list[Waiting]]:
-        """The records that may be written now, and the IN markers that must wait (see `handover.py`). FencedError where
-        the log was started again since the partitions were taken up: do so again, and drop what was read."""
-        repeated(lambda: self._same_log(next(iter(records), 0)), given_up, self._woken, self._report)
+        """Return the records that can be written now, and the IN markers that must wait (see `shard_handover.py`).
+
+        Raise FencedError if the log may have restarted since the partitions were restored. The caller must then discard
+        its records and restore the partitions again.
+        """
+        repeated(lambda: self._same_log(next(iter(records), 0)), should_abort, self._woken, self._report)
         return repeated(
             lambda: self._asking(lambda: self._handovers.split(partitions, records)),
-            given_up,
+            should_abort,
             self._woken,
             self._report,
         )
 
     def _same_log(self, number: int) -> None:
-        """FencedError: the log was started again since the partitions were taken up. It cannot be truncated without its
-        connections breaking; and whoever asks something notices that."""
+        """Raise FencedError if the client has reconnected since the partitions were restored.
+
+        The log cannot be truncated without breaking its connections, and any request reveals a broken connection.
+        """
         log = self._log()
         self._asking(lambda: log.end(LOG_BATCHES, number))
         if (self._clients, log.connections) != self._taken_up_over:
-            raise FencedError("the log was connected to again, and may have been truncated meanwhile")
+            raise FencedError("reconnected to the log, which may have been truncated meanwhile")
 
     def check_idle(self, partitions: Mapping[int, Partition]) -> None:
-        """What the next step would find out, while nothing comes. FencedError: log or lake went on without us. A shard
-        may wait for what we have written, and would wait until the next record. RetryError: not known."""
+        """Run the checks of the next micro-batch while no records arrive.
+
+        Without this, a moving shard that waits for this worker's writes would wait until the next record.
+
+        Raises:
+            FencedError: The log may have restarted, or another worker has written one of the partitions.
+            RetryError: The log or the lake is unavailable.
+        """
         self._same_log(next(iter(partitions)))
-        heads = self._lake.chains()
+        positions = self._lake.chains()
         for number, partition in partitions.items():
-            head = heads.get((self._job.name, number))
-            if head is not None and head.transaction != partition.transaction:
+            position = positions.get((self._job.name, number))
+            if position is not None and position.transaction != partition.transaction:
                 raise FencedError(f"another worker has written records of partition {number}")
 
-    def passed(self, partition: Partition, waiting: Waiting) -> bool:
-        """Whether the wait is over. RetryError: lake or log cannot say now."""
-        return self._asking(lambda: self._handovers.passed(waiting, partition.topic_id))
+    def passed(self, partition: Partition, handover: Waiting) -> bool:
+        """Return True if the partition can continue. Raise RetryError if the lake or the log is unavailable."""
+        return self._asking(lambda: self._handovers.passed(handover, partition.topic_id))
 
-    def _asking(self, question: Callable[[], T]) -> T:
+    def _asking(self, request: Callable[[], T]) -> T:
+        """Call `request`. If it fails, close the log client so that the next call reconnects, and raise RetryError."""
         try:
-            return question()
+            return request()
         except (RetryError, FencedError) as error:
             self._forget_log()
             raise RetryError(str(error)) from None
 
-    # Steps
+    # Micro-batches
 
     def step(
         self,
         partitions: Mapping[int, Partition],
         records: Mapping[int, Sequence[Record]],
-        given_up: Callable[[], bool],
+        should_abort: Callable[[], bool],
         *,
         hold: bool = True,
     ) -> StepResult:
-        """Write `records`, and what was held, in one transaction, or hold them for the next where `hold` allows that.
+        """Process `records` and commit them in one transaction, together with any uncommitted rows.
 
-        FencedError or GivenUpError: take the partitions up again."""
+        If `hold` is True, a small micro-batch may instead stay uncommitted until a later call. After FencedError or
+        AbandonedError, restore the partitions again.
+        """
         crash_point("worker.step.before")
-        began_ns = tracing.begin()
-        holding = self._holding
-        moved = [partitions[number] for number in records]
-        dedups = {partition.number: partition.dedup for partition in moved}
+        started_ns = tracing.begin()
+        transaction = self._holding
+        advanced = [partitions[number] for number in records]
+        dedups = {partition.number: partition.dedup for partition in advanced}
 
         def retry(action: Callable[[], Any]) -> Any:
-            return repeated(action, given_up, self._woken, self._report)
+            return repeated(action, should_abort, self._woken, self._report)
 
-        asked = self._check
+        check_schema = self._check
 
         def check(table: str, rows: Rows) -> Rows:
-            assert asked is not None
+            assert check_schema is not None
             if table not in self._tables_seen:
                 self._check_room(table, retry(self._tables))
-            found = retry(lambda: asked(table, rows))
+            conformed = retry(lambda: check_schema(table, rows))
             self._tables_seen.add(table)
-            return found
+            return conformed
 
-        holding.appends.check = None if asked is None else check
-        result = run_step(self._job, dedups, records, self.phases, holding.appends)
-        for partition in moved:
+        transaction.appends.check = None if check_schema is None else check
+        result = run_step(self._job, dedups, records, self.phases, transaction.appends)
+        for partition in advanced:
             last = records[partition.number][-1]
             partition.last_crc = record_crc32(last.append_time_ms, last.value)
         now_s = self._clock.monotonic_s()
-        holding.add(moved, now_s)
-        if hold and holding.may_wait(records, result, now_s) and self._hold(holding, result):
-            self._landed(result, began_ns)
+        transaction.add(advanced, now_s)
+        if hold and transaction.may_wait(records, result, now_s) and self._hold(transaction, result):
+            self._landed(result, started_ns)
             return result
         self._holding = Holding(self._held_s)
         crash_point("worker.prepare.before")
@@ -322,7 +349,7 @@ class LakeWriter:
             self.last_transaction = commit(
                 self._lake,
                 result.appends,
-                holding.partitions.values(),
+                transaction.partitions.values(),
                 job=self._job.name,
                 phases=self.phases,
                 retry=retry,
@@ -331,7 +358,7 @@ class LakeWriter:
         except RejectError as error:
             self._refused(error)
         self._refusals = 0
-        self._landed(result, began_ns, transaction=self.last_transaction)
+        self._landed(result, started_ns, transaction=self.last_transaction)
         self.counts.transactions += 1
         self.past_retention.written(result.appends)
         if self._applying is not None:
@@ -340,35 +367,35 @@ class LakeWriter:
         self._start_applying()
         return result
 
-    def _landed(self, result: StepResult, began_ns: int, **transaction: int) -> None:
-        """Readers see what the step brought, or will in a moment."""
+    def _landed(self, result: StepResult, started_ns: int, **transaction: int) -> None:
+        """Update traces, counters and failures for a micro-batch that is visible to readers or soon will be."""
         for header in result.traced:
-            place = header.device, header.epoch, header.seq_last
-            tracing.record("worker", "land", began_ns, place, job=self._job.name, **transaction)
+            batch_id = header.device, header.epoch, header.seq_last
+            tracing.record("worker", "land", started_ns, batch_id, job=self._job.name, **transaction)
         self.counts.add(result)
         self._tell_failures(result)
 
-    def _hold(self, holding: Holding, result: StepResult) -> bool:
-        """Whether readers see what is held now, without a transaction."""
+    def _hold(self, transaction: Holding, result: StepResult) -> bool:
+        """Try to make the open transaction's rows visible to readers without a commit. Return True on success."""
         if self._applying is not None:
             self._applying.result()
         try:
             with self.phases.timed("hold"):
-                links = links_of(holding.partitions.values(), self._job.name, self._link)
+                links = links_of(transaction.partitions.values(), self._job.name, self._link)
                 if not self._lake.hold(result.appends, links):
                     return False
         except (RetryError, RejectError):
-            return False  # the transaction will say what is wrong
+            return False  # The commit that follows will report the error.
         self.freshness.published(self._clock.time_us(), self._clock.monotonic_s(), result.samples)
         return True
 
     def is_due(self) -> bool:
-        """Whether something was held long enough, and a step without records is to write it."""
+        """Return True if the uncommitted rows are old enough to be committed even without new records."""
         return self._holding.is_due(self._clock.monotonic_s())
 
     @property
     def holds_any(self) -> bool:
-        """Whether something is held for the next transaction."""
+        """Whether any processed records are waiting for the next transaction."""
         return bool(self._holding.partitions)
 
     def _check_room(self, table: str, tables: Collection[str]) -> None:
@@ -382,45 +409,56 @@ class LakeWriter:
             )
 
     def _tell_failures(self, result: StepResult) -> None:
-        """Log what failed, so that whoever runs a job sees it: a line for each step in _TOLD_INTERVAL_S."""
-        now_s, at_s = self._clock.monotonic_s(), self._clock.time_us() / 1e6
+        """Update `failing`, and log at most one line per step in each _FAILURE_LOG_INTERVAL_S."""
+        now_s = self._clock.monotonic_s()
+        at_s = self._clock.time_us() / 1e6
         failing = dict(self.failing)
         for step in result.steps - result.failures.keys():
-            # Rows of one device may fail among those of others.
+            # One device's rows may keep failing while those of others succeed, so one success is not enough.
             if step in failing and at_s >= failing[step]["at"] + _FAILING_S:
                 del failing[step]
-        for step, (count, last) in result.failures.items():
+        for step, (count, last_error) in result.failures.items():
             batches = count + (failing[step]["batches"] if step in failing else 0)
-            failing[step] = {"step": step, "batches": batches, "last_error": last[:_TOLD_CHARACTERS_MAX], "at": at_s}
+            failing[step] = {
+                "step": step,
+                "batches": batches,
+                "last_error": last_error[:_TOLD_CHARACTERS_MAX],
+                "at": at_s,
+            }
         self.failing = failing
-        for step, (count, last) in result.failures.items():
+        for step, (count, last_error) in result.failures.items():
             self._failed[step] += count
             if now_s >= self._told_at_s.get(step, -_TOLD_INTERVAL_S) + _TOLD_INTERVAL_S:
                 _log.warning(
-                    "step %s failed for %d batches, which are in the table dead_letters; the last: %s",
+                    "step %s failed for %s (see the table dead_letters); last error: %s",
                     step,
-                    self._failed.pop(step),
-                    last[:_TOLD_CHARACTERS_MAX],
+                    count_of(self._failed.pop(step), "batch", "batches"),
+                    last_error[:_TOLD_CHARACTERS_MAX],
                 )
                 self._told_at_s[step] = now_s
 
     def _refused(self, error: RejectError) -> NoReturn:
-        """What was checked was refused: another worker changed the table in between, so the check will say it now."""
+        """Handle a commit that was rejected although its rows passed the schema check.
+
+        Another worker has probably changed the table in between. FencedError makes the caller repeat the micro-batch,
+        and the check then rejects the rows. After REJECTIONS_MAX rejections in a row, raise StopError instead.
+        """
         self._refusals += 1
         if self._refusals < REFUSALS_MAX:
             raise FencedError(f"a table was changed while the step ran: {error}") from None
-        raise StopError(f"the lake refuses what it took when asked: {error}; please report it") from error
+        raise StopError(f"the lake rejects rows that passed its schema check: {error}; please report it") from error
 
     def apply_rest(self) -> None:
-        """Apply what is decided, here or elsewhere, in the applying thread; nothing when that is under way."""
+        """Publish the committed transactions of any writer in the background, unless that is already in progress."""
         if self._applying is not None:
             if not self._applying.done():
                 return
-            self._applying.result()  # what it could not expect ends the worker
+            self._applying.result()  # An unexpected error is raised here and stops the worker.
         self._start_applying()
 
     def _start_applying(self) -> None:
-        # A step or a tick can still be running when `close` is called. The next worker then applies its transaction.
+        # A micro-batch or a tick can still be running when `close` is called. The next worker then publishes its
+        # transaction.
         with self._closing:
             if not self._closed:
                 self._applying = self._applier.submit(self._apply)
@@ -432,7 +470,7 @@ class LakeWriter:
                 self.applied_transaction = max(self.applied_transaction, self._lake.publish())
             crash_point("worker.apply.after")
         except (RetryError, FencedError) as error:
-            # Decided is decided: the next applying, here or elsewhere, makes it visible.
+            # The commit is durable. The next publication, by this process or another, makes it visible.
             self._report_applying(str(error))
             return
         self._report_applying("")
@@ -442,12 +480,12 @@ class LakeWriter:
 
     def _report_applying(self, problem: str) -> None:
         if problem and problem != self.applying_waits_for:
-            _log.warning("decided, and not applied yet: %s", problem)
+            _log.warning("committed, but not yet published: %s", problem)
         self.applying_waits_for = problem
 
     def _report(self, problem: str) -> None:
         if problem and problem != self.waiting_for:
             _log.warning("waiting: %s", problem)
         elif self.waiting_for and not problem:
-            _log.info("going on")
+            _log.info("resuming")
         self.waiting_for = problem

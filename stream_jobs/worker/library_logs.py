@@ -1,4 +1,4 @@
-"""What Faust, aiokafka and others log while a log restarts, cut to one line now and then."""
+"""Shorten and rate-limit the errors that Faust, aiokafka and other libraries log while the message log restarts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ LIBRARY_INTERVAL_S = 10.0
 
 
 def quieten() -> None:
-    """Errors only, of each library one line in LIBRARY_INTERVAL_S; the filter belongs to whatever handles."""
+    """Let the libraries log only errors, and add a OneLineLogFilter to each handler of the root logger."""
     for handler in logging.getLogger().handlers:
         handler.addFilter(OneLine())
     for name in _LIBRARIES:
@@ -20,8 +20,10 @@ def quieten() -> None:
 
 
 class OneLine(logging.Filter):
-    """Libraries log tracebacks, tables and every attempt for what is expected here (a log that restarts): one line says
-    it too, and one every LIBRARY_INTERVAL_S for each of their loggers."""
+    """Reduces a library's log record to one line, and passes one record per logger in each LIBRARY_INTERVAL_S.
+
+    The libraries log tracebacks, tables and every retry when the message log restarts, which is an expected event.
+    """
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,17 +1,18 @@
-"""Deletes records of the log that everybody has consumed and that are older than `log_kept_s`.
+"""Delete the records of the message log that all consumers have processed and that are older than `log_kept_s`.
 
-Of each partition of `edgewater.batches` the log keeps what is above the lowest of
+Each partition of `edgewater.batches` is retained from the lowest of these offsets:
 
-    the offset of each job of this lake            none yet for a partition: everything stays
-    the offset that any consumer group committed   jobs that write to other lakes, other programs
-    the offset of the bridges' oldest checkpoint   none: everything stays
-    the first record younger than `log_kept_s`
+- The offset of each job of this lake. If a job has none for the partition yet, everything is retained.
+- The committed offset of each consumer group, which covers jobs of other lakes and other programs.
+- The offset of the bridges' oldest checkpoint. If there is none, everything is retained.
+- The offset of the first record that is younger than `log_kept_s`.
 
-and one record more, by whose checksum the lake knows the log again.
+One earlier record is retained as well, because the lake recognizes the log by that record's checksum.
 
-**Delivery**: only what is committed in the lake counts as consumed. A job of another lake whose group the log has
-forgotten (seven days without members) has no say any more. **Bounds**: one look in `INTERVAL_S`, a few requests
-a partition.
+Guarantees: only records that are committed in the lake count as consumed. A job of another lake no longer protects
+records once the log has expired its group, after seven days without members.
+
+Limits: trimming runs once per INTERVAL_S, with a few requests per partition.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from typing import Any, Protocol
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
+from edgewater.text.plurals import count_of
 from stream_jobs.checkpoints.restore import read_checkpoints
 from stream_jobs.checkpoints.truncation_check import RecordReader, fits
 
@@ -32,7 +34,7 @@ INTERVAL_S = 60.0
 
 
 class TrimmedLog(RecordReader, Protocol):
-    """What trimming needs of `kafka_client.LogClient`."""
+    """The methods of `kafka_client.LogClient` that trimming needs."""
 
     def topic_id(self, topic: str) -> str: ...
 
@@ -48,7 +50,7 @@ class TrimmedLog(RecordReader, Protocol):
 
 
 class Consumed(Protocol):
-    """Where somebody stands in a partition: the next offset, the topic's id, the checksum of the record before."""
+    """A consumer's position in a partition: the next offset, the topic id, and the previous record's checksum."""
 
     @property
     def offset(self) -> int: ...
@@ -62,7 +64,7 @@ class Consumed(Protocol):
 
 @dataclass(frozen=True, slots=True, order=True)
 class Held:
-    """The log is kept from `offset` on for `by`."""
+    """A partition must be retained from `offset` on. `by` names the consumer or the rule that requires it."""
 
     offset: int
     by: str
@@ -75,19 +77,22 @@ def lowest(
     checkpoint: int | None,
     young: int,
 ) -> Held:
-    """From where on the partition is kept, and for whom; pure.
+    """Return the lowest offset of the partition that must be retained, and the reason.
 
-    `written`: (job, partition) -> offset of this lake, 0 where it is of another history of the log. `committed`: group
-    -> partition -> offset, of groups that have committed any. `checkpoint`: the bridges' oldest that is of the log as
-    it is. `young`: the first offset that is to be kept for its age."""
-    held = [Held(young, "its age"), Held(checkpoint or 0, "the bridges' oldest checkpoint")]
-    held += [Held(written.get((job, partition), 0), f"job {job}") for job in sorted({job for job, _ in written})]
-    held += [Held(offsets.get(partition, 0), f"group {group}") for group, offsets in sorted(committed.items())]
-    return min(held)
+    Args:
+        written: This lake's offsets by (job, partition). An offset is 0 if it refers to another history of the log.
+        committed: The offsets by group and partition, for the groups that have committed any.
+        checkpoint: The offset of the bridges' oldest checkpoint that matches the current log.
+        young: The first offset that is too recent to delete.
+    """
+    bounds = [Held(young, "its age"), Held(checkpoint or 0, "the bridges' oldest checkpoint")]
+    bounds += [Held(written.get((job, partition), 0), f"job {job}") for job in sorted({job for job, _ in written})]
+    bounds += [Held(offsets.get(partition, 0), f"group {group}") for group, offsets in sorted(committed.items())]
+    return min(bounds)
 
 
 class Trimming:
-    """For one thread."""
+    """Trims the message log periodically. Not thread-safe."""
 
     def __init__(
         self,
@@ -96,7 +101,7 @@ class Trimming:
         kept_s: float,
         clock: Clock,
     ) -> None:
-        """`positions` are those of the lake by (job, partition), decided ones."""
+        """`positions` returns the lake's committed consumer positions by (job, partition)."""
         self._open_log = open_log
         self._positions = positions
         self._kept_ms = round(kept_s * 1000)
@@ -107,19 +112,22 @@ class Trimming:
         self.records = 0
 
     def fields(self) -> dict[str, Any]:
-        """For the status: records deleted, and per partition from where on and for whom it is kept."""
+        """Return the status fields: the number of deleted records, and each partition's retention bound."""
         return {
             "log_records_deleted": self.records,
-            "log_kept_from": {str(number): [held.offset, held.by] for number, held in sorted(self._held.items())},
+            "log_kept_from": {str(number): [bound.offset, bound.by] for number, bound in sorted(self._held.items())},
         }
 
     def step(self) -> str | None:
-        """When it is time, delete what may go; what was done. RetryError, StopError: as the log's."""
+        """Trim the log if the interval has passed. Return a line to log if anything was deleted.
+
+        The log client's RetryError and StopError propagate.
+        """
         now_s = self._clock.monotonic_s()
         if now_s < self._due_s:
             return None
         self._due_s = now_s + self._interval_s
-        # A chain without a topic is that of steps with a memory, which read the lake.
+        # A position without a topic belongs to stateful steps, which read the lake.
         positions = {key: position for key, position in self._positions().items() if position.topic_id}
         if not positions:
             return None
@@ -129,7 +137,7 @@ class Trimming:
         finally:
             log.close()
         self.records += deleted
-        return f"deleted {deleted} records of the log that everybody has consumed" if deleted else None
+        return f"deleted {count_of(deleted, 'consumed record')} from the log" if deleted else None
 
     def _trimmed(self, log: TrimmedLog, positions: Mapping[tuple[str, int], Consumed]) -> int:
         topic_id = log.topic_id(LOG_BATCHES)
@@ -138,26 +146,29 @@ class Trimming:
         deleted = 0
         for partition in range(log.partition_count(LOG_BATCHES)):
             start, _ = log.offsets(LOG_BATCHES, partition)
-            young = log.offset_at(LOG_BATCHES, partition, before_ms)
-            if young - 1 <= start:
-                self._held[partition] = Held(young, "its age")
+            first_recent = log.offset_at(LOG_BATCHES, partition, before_ms)
+            if first_recent - 1 <= start:
+                self._held[partition] = Held(first_recent, "its age")
                 continue
-            # A log that was truncated has records that nobody has had, at offsets that everybody is beyond.
+            # After a truncation, the log has unconsumed records at offsets that every consumer has already passed.
             written = {
                 key: position.offset if key[1] == partition and _fits(log, partition, topic_id, position) else 0
                 for key, position in positions.items()
             }
-            checkpoints = [kept.checkpoint for kept in read_checkpoints(log, partition)[0]]
-            oldest = min((each.offset for each in checkpoints if _fits(log, partition, topic_id, each)), default=None)
-            held = self._held[partition] = lowest(partition, written, committed, oldest, young)
-            if held.offset - 1 > start:
+            checkpoints = [stored.checkpoint for stored in read_checkpoints(log, partition)[0]]
+            oldest = min(
+                (checkpoint.offset for checkpoint in checkpoints if _fits(log, partition, topic_id, checkpoint)),
+                default=None,
+            )
+            bound = self._held[partition] = lowest(partition, written, committed, oldest, first_recent)
+            if bound.offset - 1 > start:
                 crash_point("worker.trim.before")
-                log.delete_records(LOG_BATCHES, partition, held.offset - 1)
+                log.delete_records(LOG_BATCHES, partition, bound.offset - 1)
                 crash_point("worker.trim.after")
-                deleted += held.offset - 1 - start
+                deleted += bound.offset - 1 - start
         return deleted
 
 
 def _fits(log: TrimmedLog, partition: int, topic_id: str, consumed: Consumed) -> bool:
-    """Whether what somebody has consumed is of the log as it is now."""
+    """Return True if the position refers to the log's current history."""
     return consumed.topic_id == topic_id and fits(log, partition, consumed.offset, consumed.last_record_crc)

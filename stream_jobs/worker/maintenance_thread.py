@@ -1,11 +1,13 @@
-"""A thread of the worker that maintains the lake (compaction, retention) and trims the log, for a share of the time.
+"""Run lake maintenance (compaction and retention) and log trimming in a throttled background thread.
 
-Each worker has one; the one whose process holds the lake's leader lease works (see
-`lake.maintenance.scheduler` and `trimming`).
+Every worker has this thread, but only the one whose process holds the lake's leader lease does the work. See
+`lake.maintenance.scheduler` and `log_trimming`.
 
-**Delivery**: writing depends on nothing here, and ending in the middle of a step is as harmless as `kill -9`.
-**Bounds**: `upkeep_share` of the time in one thread, and `upkeep_bytes_per_s`; after an error it pauses, at most
-`PAUSE_S_MAX`; an unexpected error is an alarm and ends maintenance, not writing.
+Guarantees: writing does not depend on this thread, and stopping it at any point is as safe as `kill -9`. An unexpected
+error raises a service alert and stops maintenance, but not writing.
+
+Limits: the thread works for `upkeep_share` of the time, at up to `upkeep_bytes_per_s`. After an error it backs off for
+at most BACKOFF_S_MAX.
 """
 
 from __future__ import annotations
@@ -33,11 +35,11 @@ _CLOSE_S = 1.0
 
 
 class _StoppedError(Exception):
-    """The worker ends."""
+    """Raised inside the thread when the worker shuts down."""
 
 
 class Steps(Protocol):
-    """`lake.maintenance.scheduler.Maintenance`."""
+    """The interface that this thread needs from `lake.maintenance.scheduler`."""
 
     report: Report
 
@@ -45,19 +47,19 @@ class Steps(Protocol):
 
 
 class UpkeepThread:
-    """Starts with `start`; `close` is for the end of the worker."""
+    """The background thread. Call `start()` once, and `close()` when the worker shuts down."""
 
     def __init__(
         self,
-        make: Callable[[], Steps],
+        factory: Callable[[], Steps],
         share: float,
         clock: Clock,
         alarm: Callable[[str], None],
         bytes_per_s: float = 0.0,
         trimming: Trimming | None = None,
     ) -> None:
-        """`make` is called in the thread, since what it needs takes a while to load."""
-        self._make = make
+        """`factory` is called in the thread, because its imports are slow."""
+        self._make = factory
         self._trimming = trimming
         self._upkeep: Steps | None = None
         self._alarm = alarm
@@ -66,17 +68,16 @@ class UpkeepThread:
         self._thread = threading.Thread(target=self._run, name="upkeep", daemon=True)
 
     def start(self) -> None:
-        """Begin."""
         self._thread.start()
 
     def close(self) -> None:
-        """End after the present piece of work, or leave it to the next worker."""
+        """Ask the thread to stop, and wait briefly. The next worker picks up any unfinished work."""
         self._stopping.set()
         if self._thread.ident is not None:
             self._thread.join(_CLOSE_S)
 
     def fields(self) -> dict[str, Any]:
-        """For the status."""
+        """Return the maintenance fields of the status file."""
         return {
             **(self._upkeep.report.fields() if self._upkeep else {}),
             **(self._trimming.fields() if self._trimming else {}),
@@ -95,29 +96,29 @@ class UpkeepThread:
             return
         except Exception as error:
             self._alarm(
-                f"upkeep of the lake has ended ({type(error).__name__}: {error}); writing goes on. Restart the "
+                f"lake maintenance has stopped ({type(error).__name__}: {error}); writing continues. Restart the "
                 "worker, and report it"
             )
             raise
 
-    def _work(self, upkeep: Steps) -> None:
+    def _work(self, maintenance: Steps) -> None:
         backoff = Backoff(_IDLE_S, PAUSE_S_MAX)
         while True:
             self._pace.begin()
             try:
-                done = upkeep.step(self._pace.rest)
-                if self._trimming is not None and upkeep.report.elected:
-                    # Also where there is always something to merge: the log would grow until its disk is full.
-                    done = "; ".join(filter(None, (done, self._trimming.step()))) or None
+                summary = maintenance.step(self._pace.rest)
+                if self._trimming is not None and maintenance.report.elected:
+                    # Trim even if compaction always has work. Otherwise the log would grow until its disk is full.
+                    summary = "; ".join(filter(None, (summary, self._trimming.step()))) or None
             except EdgewaterError as error:
-                upkeep.report.failed(str(error))
+                maintenance.report.failed(str(error))
                 _log.warning("upkeep: %s", error)
                 self._wait(backoff.next_s())
                 continue
             backoff.reset()
-            self._pace.moved(upkeep.report.bytes_moved)
+            self._pace.moved(maintenance.report.bytes_moved)
             self._pace.rest()
-            if done:
-                _log.info("upkeep: %s", done)
+            if summary:
+                _log.info("upkeep: %s", summary)
             else:
                 self._wait(_IDLE_S)

@@ -1,6 +1,6 @@
-"""A batch with rows of several devices, taken apart into what each of them would have sent.
+"""Split a batch with rows of several devices into one batch per device.
 
-Only where a step fails for such a batch: what is put aside then is one device's, not that of all who came with it.
+This is needed only when a step fails for such a batch, so that only the failing device's rows become a dead letter.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ __all__ = ["by_device"]
 
 
 def by_device(batch: Batch, columns: StreamColumns) -> Iterator[tuple[Batch, bytes]]:
-    """The batch of each device in `batch`, whose columns are `columns`, and its message."""
+    """Yield each device's batch together with its encoded message. `columns` is the schema of `batch`."""
     assert batch.devices is not None
     header = batch.header
-    rows: dict[str, list[int]] = {}
+    indexes_by_device: dict[str, list[int]] = {}
     for row, device in enumerate(values_of(batch.devices)):
-        rows.setdefault(device, []).append(row)
+        indexes_by_device.setdefault(device, []).append(row)
     values = [values_of(column) for column in batch.columns]
-    for device, theirs in rows.items():
+    for device, indexes in indexes_by_device.items():
         body = encode_columns(
             [
-                column_of(name, type_name, [each[row] for row in theirs])
-                for (name, type_name), each in zip(columns.items(), values, strict=True)
+                column_of(name, type_name, [column_values[row] for row in indexes])
+                for (name, type_name), column_values in zip(columns.items(), values, strict=True)
             ]
         )
         message = encode_batch(
@@ -35,11 +35,14 @@ def by_device(batch: Batch, columns: StreamColumns) -> Iterator[tuple[Batch, byt
             device=device,
             epoch=header.epoch,
             seq=header.seq_first,
-            rows=len(theirs),
+            rows=len(indexes),
             stream=header.stream,
             function=header.function,
             function_version=header.function_version,
             trace=header.trace,
         )
-        own, sent = decode_header(message)
-        yield batch._replace(header=own, columns=decode_columns(own, sent), devices=None), message
+        device_header, device_body = decode_header(message)
+        yield (
+            batch._replace(header=device_header, columns=decode_columns(device_header, device_body), devices=None),
+            message,
+        )

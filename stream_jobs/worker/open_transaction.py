@@ -1,8 +1,11 @@
-"""What the worker's next transaction has so far: where little comes, it is made when that is enough, or old enough.
+"""Accumulate small micro-batches in one transaction, until it is large enough or old enough to commit.
 
-Readers see it meanwhile (`lake.uncommitted_rows`). **Delivery**: nothing here survives; the log has it. **Bounds**:
-LITTLE_BYTES of messages in a step, beyond which transactions are made as fast as they can be; the lake's HELD_BYTES_MAX
-for all.
+Readers can already see these rows (`lake.uncommitted_rows`).
+
+Guarantees: nothing here survives a crash, but the records are still in the message log.
+
+Limits: a micro-batch with LOW_TRAFFIC_BYTES of messages or more is committed immediately. The lake limits the total
+size of uncommitted rows.
 """
 
 from __future__ import annotations
@@ -23,28 +26,31 @@ LITTLE_BYTES = 64 * KIB
 
 
 class Holding:
-    """From one transaction to the next. For the step thread."""
+    """The rows and partitions of the next transaction. Only the micro-batch thread may use it."""
 
     def __init__(self, held_s: float) -> None:
-        """`held_s`: how long rows wait for their transaction at most; 0: each step has its own."""
+        """`held_s` is the longest time that rows may stay uncommitted. With 0, every micro-batch is committed."""
         self.appends = Appends()
         self.partitions: dict[int, Partition] = {}
         self._held_s = held_s
         self._since_s = 0.0
 
     def add(self, partitions: Iterable[Partition], now_s: float) -> None:
-        """A step has moved on `partitions`."""
+        """Record that a micro-batch has advanced `partitions`."""
         if not self.partitions:
             self._since_s = now_s
         self.partitions.update({partition.number: partition for partition in partitions})
 
     def is_due(self, now_s: float) -> bool:
-        """Whether there is something that has waited long enough."""
+        """Return True if the transaction is not empty and has been open for `held_s`."""
         return bool(self.partitions) and now_s >= self._since_s + self._held_s
 
     def may_wait(self, records: Mapping[int, Sequence[Record]], result: StepResult, now_s: float) -> bool:
-        """Whether what the step brought can wait for more. Who reads dead letters may want to change them, and a shard
-        that leaves is waited for elsewhere."""
+        """Return True if this micro-batch may stay uncommitted.
+
+        Dead letters are committed at once, because a user who sees them may want to change them. So is an OUT marker,
+        because another partition waits for it.
+        """
         if self.is_due(now_s) or result.dead_letters or result.skipped_rows:
             return False
         values = [record.value for items in records.values() for record in items]

@@ -1,7 +1,9 @@
-"""A worker as a process: waits for the log's topics, runs all parts until a signal, says why it ended.
+"""Run the worker process: wait for the log's topics, run all components until a signal, and log why it stopped.
 
-**Delivery**: when the log restarts the worker goes on by itself; when its consumer does not survive that, it ends at
-once and is to be started again. **Bounds**: ends within twice `stop_timeout_s` and 3 s more.
+Guarantees: the worker resumes by itself after a restart of the message log. If its consumer does not survive the
+restart, the process exits immediately and must be restarted.
+
+Limits: shutdown takes at most twice `stop_timeout_s`, plus 3 s.
 """
 
 from __future__ import annotations
@@ -42,10 +44,10 @@ __all__ = ["EXIT_FAILED", "EXIT_FAULT", "run_worker"]
 _log = logging.getLogger("edgewater.worker")
 
 _OF_THE_LOG = ("aiokafka", "faust", "kafka", "mode")
-"""Packages whose errors, unexpected as they are, say that the log went away."""
+"""An unexpected exception from one of these packages is taken to mean that the message log is unavailable."""
 EXIT_FAILED = 1
 EXIT_FAULT = 70
-"""As `edgewater` itself ends with a fault of its own (edgewater/cli/error_messages.py)."""
+"""The same status that `edgewater` uses for a bug in Edgewater (edgewater/cli/error_messages.py)."""
 _TOPICS_PAUSE_S = 0.2
 _CLOSE_TIMEOUT_S = 3.0
 _CANCEL_TIMEOUT_S = 1.0
@@ -55,9 +57,11 @@ _ORPHANS_INTERVAL_S = 5.0
 def run_worker(
     settings: WorkerSettings, begins: Callable[[Job, WorkerSettings], None] = lambda *_: None, *, stays: bool = True
 ) -> int:
-    """Run the job that the settings name until a signal; the exit status. StopError: the job file is no job.
+    """Run the configured job until a signal arrives, and return the exit status.
 
-    `stays`: also with a job that has nothing to run, since all its tables are queries."""
+    `begins` is called once the job is loaded. If `stays` is True, the process keeps running even for a job that has
+    only views and so has nothing to execute. Raise StopError if the job file is invalid.
+    """
     from stream_jobs.jobs.loader import load_job
 
     job = load_job(settings.job)
@@ -81,7 +85,7 @@ def run_worker(
 
 
 def _follow(settings: WorkerSettings, job: Job) -> None:
-    """Run steps with a memory and written queries until a signal: they read the lake, so there is no consumer."""
+    """Run stateful steps and materialized views until a signal. They read the lake, so no consumer is needed."""
     from lake.commits import open_commits
 
     from .job_names import JobNameWatch
@@ -91,17 +95,17 @@ def _follow(settings: WorkerSettings, job: Job) -> None:
         signal.signal(number, lambda *_: stopping.set())
     status = StatusFile(settings.run_dir or None, settings.name)
     with open_commits(settings.lake) as lake, JobNameWatch(lake, job, parsed_retention(settings.retention)) as names:
-        follower = _follower(lake, job, settings)
-        follower.run(stopping, lambda fields: status.write(job=job.name, **fields, **names.fields()))
-    status.write(job=job.name, **{**follower.fields(), "state": "stopped"})
+        runner = _follower(lake, job, settings)
+        runner.run(stopping, lambda fields: status.write(job=job.name, **fields, **names.fields()))
+    status.write(job=job.name, **{**runner.fields(), "state": "stopped"})
 
 
 def _follower(lake: Commits, job: Job, settings: WorkerSettings) -> Follower:
     from stream_jobs.stateful.runner import Follower
     from stream_jobs.stateful.watermark import Landed
 
-    landed = Landed(lake, lambda: _connected(settings), SystemClock())
-    return Follower(lake, job, SystemClock(), landed.until, parsed_retention(settings.retention))
+    watermark = Landed(lake, lambda: _connected(settings), SystemClock())
+    return Follower(lake, job, SystemClock(), watermark.until, parsed_retention(settings.retention))
 
 
 def _keep_queries(settings: WorkerSettings, job: Job) -> None:
@@ -120,8 +124,11 @@ def _keep_queries(settings: WorkerSettings, job: Job) -> None:
 
 
 def _run(main: Coroutine[Any, Any, int]) -> int:
-    """As `asyncio.run`, which waits for every task for ever: aiokafka's swallow a cancellation that comes while they
-    connect to a log that is gone. What does not end in `_CANCEL_TIMEOUT_S` is left to the end of the process."""
+    """Run `main` like `asyncio.run`, but wait only _CANCEL_TIMEOUT_S for cancelled tasks.
+
+    `asyncio.run` could hang forever, because aiokafka's tasks swallow a cancellation that arrives while they connect to
+    an unavailable log.
+    """
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     try:
@@ -135,14 +142,14 @@ def _run(main: Coroutine[Any, Any, int]) -> int:
 
 
 def _is_fault(error: BaseException) -> bool:
-    """Whether `error` is one of Edgewater itself, and not of the machine, the lake's disk or the log."""
+    """Return True if `error` is a bug in Edgewater, not a problem of the machine, the lake's disk or the log."""
     if isinstance(error, (EdgewaterError, OSError, MemoryError)):
         return False
     return type(error).__module__.partition(".")[0] not in _OF_THE_LOG
 
 
 class _Taker:
-    """The service as Faust sees it. What comes out of it ends as a StopError of Faust's; a fault is kept here."""
+    """Wraps the service for Faust and records internal errors, which would otherwise surface only as a StopError."""
 
     def __init__(self, service: WorkerService) -> None:
         self._service = service
@@ -176,17 +183,17 @@ def _connected(settings: WorkerSettings) -> LogClient:
 
 
 def _tell(failures: Sequence[BaseException]) -> None:
-    """Say in the log why the worker ends."""
+    """Log why the worker is exiting."""
     for error in failures:
         if isinstance(error, EdgewaterError):
             _log.error("%s", error)
             continue
-        hint = "; this is a fault of Edgewater: please report it" if _is_fault(error) else ""
+        hint = "; this is a bug in Edgewater: please report it" if _is_fault(error) else ""
         _log.error("unexpected %s: %s%s", type(error).__name__, error, hint, exc_info=error)
 
 
 class _Process:
-    """The parts, put together."""
+    """Builds and runs the components of a worker that consumes the message log."""
 
     def __init__(self, settings: WorkerSettings, job: Job) -> None:
         self._settings = settings
@@ -196,13 +203,13 @@ class _Process:
         self._status = StatusFile(settings.run_dir or None, settings.name)
 
     async def run(self) -> int:
-        """Until a signal; the exit status."""
+        """Run until a signal or a failure, and return the exit status."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
         if not await self._topics():
             return 0
-        service, source, taker, upkeep, follower, names = self._parts()
+        service, source, sink, maintenance, stateful_runner, names = self._parts()
         collect_seldom()
         tasks = {
             asyncio.create_task(source.run(), name="log"),
@@ -213,11 +220,11 @@ class _Process:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         failures = [error for task in done if (error := task.exception()) is not None]
         if failures:
-            failures += taker.faults[-1:]
+            failures += sink.faults[-1:]
         _tell(failures)
-        for part in (upkeep, follower, names):
-            if part is not None:
-                part.close()
+        for component in (maintenance, stateful_runner, names):
+            if component is not None:
+                component.close()
         if not failures:
             await service.stop()
         await source.close(_CLOSE_TIMEOUT_S)
@@ -242,15 +249,15 @@ class _Process:
         )
 
     async def _topics(self) -> bool:
-        """Wait until the first bridge has made the log's topics and its shard table; False when told to end."""
-        told = False
+        """Wait until the first bridge has created the topics and the shard table. Return False if stopped first."""
+        has_logged = False
         while not self._stop.is_set():
             try:
                 await asyncio.get_running_loop().run_in_executor(None, self._look_for_topics)
             except RetryError as error:
-                if not told:
+                if not has_logged:
                     _log.info("waiting for the log and its topics: %s", error)
-                    told = True
+                    has_logged = True
             else:
                 return True
             try:
@@ -282,9 +289,9 @@ class _Process:
         from .service import WorkerService
 
         settings, job = self._settings, self._job
-        opened = open_commits(settings.lake, create=True)
+        commits = open_commits(settings.lake, create=True)
         if not job.is_default:
-            keep_queries(opened, job)
+            keep_queries(commits, job)
 
         def open_log() -> LogClient:
             return _connected(settings)
@@ -292,46 +299,50 @@ class _Process:
         def make_writer(clock: Clock, alarm: Callable[[str], None]) -> LakeWriter:
             return LakeWriter(
                 job=job,
-                lake=opened,
+                lake=commits,
                 link=Link,
                 open_log=open_log,
                 clock=clock,
                 alarm=alarm,
-                check=opened.check,
-                tables=lambda: opened.snapshot().tables,
+                check=commits.check,
+                tables=lambda: commits.snapshot().tables,
                 retention_s=self._retention_s,
                 held_s=settings.held_s,
             )
 
         def report(fields: Mapping[str, Any]) -> None:
-            # `edgewater import` tells who brings older rows.
+            # `edgewater import` reads this to warn about rows that are older than the retention period.
             retention = {"retention_s": self._retention_s} if settings.upkeep else {}
-            if follower is not None:
-                more = follower.fields()
-                fields = {**fields, "keys": more["keys"], "failing": [*fields["failing"], *more["failing"]]}
+            if stateful_runner is not None:
+                stateful_fields = stateful_runner.fields()
+                fields = {
+                    **fields,
+                    "keys": stateful_fields["keys"],
+                    "failing": [*fields["failing"], *stateful_fields["failing"]],
+                }
             self._status.write(
-                **fields, **names.fields(), **retention, **({"upkeep": upkeep.fields()} if upkeep else {})
+                **fields, **names.fields(), **retention, **({"upkeep": maintenance.fields()} if maintenance else {})
             )
 
-        upkeep, follower = None, None
+        maintenance, stateful_runner = None, None
         source = FaustSource(settings, job.name)
         service = WorkerService(settings, make_writer, source, report)
-        names = JobNameWatch(opened, job, self._retention_s, lambda: service.writer.counts.streams)
+        names = JobNameWatch(commits, job, self._retention_s, lambda: service.writer.counts.streams)
         names.start()
-        taker = _Taker(service)
-        source.attach(taker)
+        sink = _Taker(service)
+        source.attach(sink)
         if settings.upkeep:
-            trimming = Trimming(open_log, opened.chains, settings.log_kept_s, SystemClock())
-            upkeep = UpkeepThread(
-                lambda: opened.maintenance(self._retention_s),
+            trimmer = Trimming(open_log, commits.chains, settings.log_kept_s, SystemClock())
+            maintenance = UpkeepThread(
+                lambda: commits.maintenance(self._retention_s),
                 settings.upkeep_share,
                 SystemClock(),
                 service.alarm,
                 settings.upkeep_bytes_per_s,
-                trimming if settings.trim_log else None,
+                trimmer if settings.trim_log else None,
             )
-            upkeep.start()
+            maintenance.start()
         if job.follows_the_lake:
-            follower = FollowerThread(_follower(opened, job, settings), service.alarm)
-            follower.start()
-        return service, source, taker, upkeep, follower, names
+            stateful_runner = FollowerThread(_follower(commits, job, settings), service.alarm)
+            stateful_runner.start()
+        return service, source, sink, maintenance, stateful_runner, names

@@ -1,11 +1,12 @@
-"""The buffer between the log and the steps: whole messages, in offset order, bounded in bytes.
+"""Buffer records between the consumer and the micro-batches, in offset order and up to a size limit.
 
-What counts is what a message becomes: its size decompressed, as its header declares it (and decoding holds it to).
+A message counts with the decompressed size that its header declares. Decoding enforces that size.
 
-**Delivery**: nothing here survives; what was not decided is read from the log again. A record is taken only at the
-offset expected next, so a rebalance that repeats or skips records cannot disturb the dedup state.
-**Bounds**: `bytes_max` of messages, those of the running step included; `full` says that no more should be offered
-(one message more may still come).
+Guarantees: nothing here survives a crash, and uncommitted records are read from the log again. A record is accepted
+only at the next expected offset, so a rebalance that repeats or skips records cannot corrupt the deduplication state.
+
+Limits: the buffer holds `bytes_max` of messages, including the micro-batch in progress. The caller must stop offering
+records while it is `full`, so the limit can be exceeded by one message.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from edgewater.protocol.wire import declared_body_bytes
 __all__ = ["Buffer", "Offer", "Record"]
 
 _RECORD_BYTES = 200
-"""What a record costs in memory besides its message; keeps floods of tiny messages bounded too."""
+"""The memory that a record needs besides its message. Counting it also bounds a flood of tiny messages."""
 
 
 class Record(NamedTuple):
-    """One record of the log; `append_time_ms` is the log's clock."""
+    """One record of the message log. `append_time_ms` is set by the log's clock."""
 
     partition: int
     offset: int
@@ -33,26 +34,26 @@ class Record(NamedTuple):
 
 
 def memory_bytes(value: bytes) -> int:
-    """What a message may take in memory once it is decoded; for bytes that are no message any bounded number."""
+    """Return the memory that a message may need once it is decoded. The result is bounded even for invalid bytes."""
     return _RECORD_BYTES + max(len(value), min(declared_body_bytes(value), limits.BODY_RAW_BYTES_MAX))
 
 
 class Offer(Enum):
-    """What became of a record that was offered."""
+    """The outcome of offering a record to the buffer."""
 
     TAKEN = "taken"
     OLD = "old"
-    """Below the offset expected: dropped."""
+    """The record is below the expected offset and was dropped."""
     AHEAD = "ahead"
-    """Above the offset expected: the caller seeks back."""
+    """The record is above the expected offset. The caller must seek back."""
     HELD = "held"
-    """Of a partition that waits: dropped, and read again after `release`."""
+    """The partition is paused. The record was dropped, and is read again after `resume()`."""
     FOREIGN = "foreign"
-    """Of a partition that is not (yet) ours: dropped."""
+    """The partition is not assigned to this worker, or not yet. The record was dropped."""
 
 
 class Buffer:
-    """Records of the assigned partitions, each in offset order."""
+    """Holds the records of each assigned partition in offset order."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -64,47 +65,47 @@ class Buffer:
 
     @property
     def bytes(self) -> int:
-        """Bytes held, those of the running step included."""
+        """The size of all records, including the micro-batch in progress."""
         return self._bytes + self._step_bytes
 
     @property
     def waiting_bytes(self) -> int:
-        """Bytes that the next step would take."""
+        """The size of the records that are not yet part of a micro-batch."""
         return self._bytes
 
     @property
     def full(self) -> bool:
-        """Whether no more should be offered now."""
+        """Whether the caller must stop offering records."""
         return self.bytes >= self.bytes_max
 
     def expected(self, partition: int) -> int | None:
-        """The next offset wanted, or None for a partition that is not ours."""
+        """Return the partition's next expected offset, or None if the partition is not assigned."""
         return self._expected.get(partition)
 
     def expect(self, positions: Mapping[int, int]) -> None:
-        """Drop everything held and take records of exactly these partitions, from these offsets on."""
+        """Drop all pending records, and accept only these partitions from these offsets on."""
         self._expected = dict(positions)
         self._records = {}
         self._held.clear()
         self._bytes = 0
 
     def skip_to(self, partition: int, offset: int) -> None:
-        """Expect `offset` next: the log has nothing before it any more."""
+        """Expect `offset` next, because the log no longer has the records before it."""
         self._expected[partition] = offset
 
     def hold(self, partition: int, offset: int) -> None:
-        """Drop what is held of the partition from `offset` on, all there is, and take no more of it until `release`."""
+        """Drop the partition's pending records and accept none until `resume()`, which continues at `offset`."""
         self._held.add(partition)
         self._expected[partition] = offset
         self._bytes -= sum(memory_bytes(record.value) for record in self._records.pop(partition, ()))
 
     def release(self, partition: int) -> int:
-        """Take records of the partition again; the offset to read from."""
+        """Accept the partition's records again, and return the offset to read from."""
         self._held.discard(partition)
         return self._expected[partition]
 
     def offer(self, record: Record) -> Offer:
-        """Take the record when it is the one expected."""
+        """Add the record if it has the expected offset."""
         expected = self._expected.get(record.partition)
         if expected is None:
             return Offer.FOREIGN
@@ -118,8 +119,8 @@ class Buffer:
         return Offer.TAKEN
 
     def take(self, bytes_max: int) -> dict[int, list[Record]]:
-        """Records for a step, in offset order, until `bytes_max` is reached; they count as held until `done`."""
-        taken: dict[int, list[Record]] = {}
+        """Remove and return about `bytes_max` of records. They count towards the limit until `finish_micro_batch()`."""
+        batch: dict[int, list[Record]] = {}
         for partition in list(self._records):
             records = self._records.pop(partition)
             for index, record in enumerate(records):
@@ -128,9 +129,9 @@ class Buffer:
                     break
                 self._step_bytes += (size := memory_bytes(record.value))
                 self._bytes -= size
-                taken.setdefault(partition, []).append(record)
-        return taken
+                batch.setdefault(partition, []).append(record)
+        return batch
 
     def done(self) -> None:
-        """The step is over."""
+        """Free the capacity that the last micro-batch used."""
         self._step_bytes = 0

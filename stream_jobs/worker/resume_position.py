@@ -1,12 +1,14 @@
-"""Where a worker goes on reading a partition, and with which dedup state.
+"""Decide at which offset a worker resumes a partition, and with which deduplication state.
 
-The position in the lake decides, never the group's. It is kept with the topic's id and the checksum of the last record
-consumed. Where those do not match, the log was truncated or made anew: everything in it is read again, and
-deduplication removes what was written before. Where the log begins beyond the position, records were deleted before
-they were written; the bridges' checkpoint then says where each epoch goes on.
+The consumer position in the lake is authoritative, and the group's offset is never used. The position includes the
+topic id and the checksum of the last consumed record. If they do not match the log, the log was truncated or recreated.
+The worker then rereads the entire partition, and deduplication drops the batches that were already written.
 
-A log that was truncated under a running worker may have grown beyond the position again. So a worker asks all this
-whenever the log was started again (`LakeWriter`).
+If the log starts after the position, records were deleted before they were written. The bridges' checkpoint then
+determines where each producer session continues.
+
+A log that is truncated under a running worker may have grown past the position again. `LakeWriter` therefore repeats
+these checks after every restart of the log.
 """
 
 from __future__ import annotations
@@ -25,8 +27,13 @@ __all__ = ["Head", "Later", "LogFacts", "LogView", "Partition", "read_facts", "r
 
 
 class Later(NamedTuple):
-    """The bridges' dedup state at their checkpoint, the headers of the records from the log's start up to there, and
-    when the first of these was appended (None: there is none)."""
+    """The bridges' view of a partition whose oldest records have been deleted.
+
+    Attributes:
+        dedup: The deduplication state in the bridges' checkpoint.
+        headers: The headers of the records between the start of the log and that checkpoint.
+        start_ms: The append time of the first of those records, or None if there are none.
+    """
 
     dedup: PartitionDedup
     headers: Sequence[Header]
@@ -48,7 +55,7 @@ class _Consumed(Protocol):
 
 
 class LogView(Protocol):
-    """What recovery asks the log; see `kafka_client.LogClient`."""
+    """The methods of `kafka_client.LogClient` that are needed to restore a partition."""
 
     @property
     def connections(self) -> int: ...
@@ -69,7 +76,7 @@ class LogView(Protocol):
 
 
 class Head(Protocol):
-    """The lake's last transaction of a (job, partition); `state` is empty and `transaction` 0 before the first."""
+    """The lake's position for one job and partition. Before the first commit, `state` is empty and `transaction` 0."""
 
     @property
     def transaction(self) -> int: ...
@@ -89,8 +96,11 @@ class Head(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class LogFacts:
-    """Of one partition: the topic's id, its first offset, the offset after its last record, and the checksum of the
-    record before the lake's offset (None: the log does not have it)."""
+    """The current state of one partition in the message log.
+
+    `start` is the first offset, and `end` is the offset after the last record. `last_crc` is the checksum of the record
+    before the lake's offset, or None if the log does not have that record.
+    """
 
     topic_id: str
     start: int
@@ -100,7 +110,7 @@ class LogFacts:
 
 @dataclass(slots=True)
 class Partition:
-    """A partition this worker has: the dedup state, and what the next transaction must name."""
+    """A partition that this worker owns: its deduplication state, and the values that its next commit must include."""
 
     number: int
     dedup: PartitionDedup
@@ -108,9 +118,9 @@ class Partition:
     topic_id: str
     last_crc: int
     whole_bytes: int = 0
-    """Of the whole state that the lake has from here, 0: none."""
+    """The size of the last full deduplication state that this worker committed, or 0 if there is none."""
     changes_bytes: tuple[int, ...] = ()
-    """Of each change since that has its own file there."""
+    """The size of each delta since then that the lake stores in a file of its own."""
 
     @property
     def offset(self) -> int:
@@ -118,33 +128,34 @@ class Partition:
         return self.dedup.next_offset
 
 
-def read_facts(log: LogView, partition: int, head: Head | None) -> LogFacts:
-    """Ask the log. Raises what the log client raises (RetryError)."""
+def read_facts(log: LogView, partition: int, position: Head | None) -> LogFacts:
+    """Query the log about a partition. The log client's errors, such as RetryError, propagate."""
     topic_id = log.topic_id(LOG_BATCHES)
     start, end = log.offsets(LOG_BATCHES, partition)
     last_crc = None
-    if head is not None and start < head.offset <= end:
-        for record in log.read(LOG_BATCHES, partition, head.offset - 1, head.offset):
+    if position is not None and start < position.offset <= end:
+        for record in log.read(LOG_BATCHES, partition, position.offset - 1, position.offset):
             last_crc = record.crc32
     return LogFacts(topic_id, start, end, last_crc)
 
 
 def read_later(log: Any, partition: int, start: int) -> Later | None:
-    """What the bridges know of a partition behind records that are deleted up to `start`; None: nothing."""
-    kept, _ = read_checkpoints(log, partition)
-    found, _ = counting_checkpoint(log, partition, kept, log.topic_id(LOG_BATCHES))
-    if found is None or found.checkpoint.offset < start:
+    """Return the bridges' state for a partition that now begins at `start`, or None if no checkpoint is usable."""
+    checkpoints, _ = read_checkpoints(log, partition)
+    usable, _ = counting_checkpoint(log, partition, checkpoints, log.topic_id(LOG_BATCHES))
+    if usable is None or usable.checkpoint.offset < start:
         return None
-    headers, start_ms = [], None
-    for record in log.read(LOG_BATCHES, partition, start, found.checkpoint.offset):
+    headers = []
+    start_ms = None
+    for record in log.read(LOG_BATCHES, partition, start, usable.checkpoint.offset):
         start_ms = record.append_time_ms if start_ms is None else start_ms
         if (header := header_of(record.value)[0]) is not None:
             headers.append(header)
-    return Later(PartitionDedup.from_bytes(found.checkpoint.state), headers, start_ms)
+    return Later(PartitionDedup.from_bytes(usable.checkpoint.state), headers, start_ms)
 
 
 def resume_at(partition: int, head: Head | None, facts: LogFacts) -> tuple[int, str]:
-    """(offset to read from, what is wrong or empty)."""
+    """Return the offset to read from, and a description of the problem with the log ("" if there is none)."""
     name = f"log {LOG_BATCHES}/{partition}"
     if head is None:
         if facts.start:
@@ -181,28 +192,30 @@ def restore(
     others: Callable[[], Iterable[Head | None]] = tuple,
     later: Callable[[int], Later | None] = lambda _: None,
 ) -> tuple[Partition, str]:
-    """The partition at the offset to read from, and what is wrong with the log (or empty).
+    """Return the partition at the offset to read from, and a description of the problem with the log, or "".
 
-    `others` gives the heads of the job's other partitions, asked for only when the log is read again: shards may have
-    been there. Raises DecodeError for a damaged state: a person has to act, nothing may be guessed here.
+    `others` returns the job's positions in its other partitions, which may have owned some of the shards. It is called
+    only when the log must be reread. `later` returns the bridges' state for a given start offset.
+
+    Raise DecodeError if the stored state is damaged. An operator must then intervene, because guessing is not safe.
     """
-    known = head if head is not None and head.state else None
-    dedup = PartitionDedup(partition, first_table) if known is None else PartitionDedup.from_bytes(known.state)
-    offset, problem = resume_at(partition, known, facts)
-    same_log = known is None or known.topic_id == facts.topic_id
-    if same_log and facts.start > (known.offset if known else 0):
-        if (found := later(facts.start)) is not None:
-            gone = dedup.pass_hole(found.dedup, offset, found.headers, found.start_ms)
-            problem += f"; at most {gone} batches are lost, the rest of their epochs goes on"
+    committed = head if head is not None and head.state else None
+    dedup = PartitionDedup(partition, first_table) if committed is None else PartitionDedup.from_bytes(committed.state)
+    offset, problem = resume_at(partition, committed, facts)
+    same_log = committed is None or committed.topic_id == facts.topic_id
+    if same_log and facts.start > (committed.offset if committed else 0):
+        if (bridge_state := later(facts.start)) is not None:
+            lost_batches = dedup.pass_hole(bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms)
+            problem += f"; at most {lost_batches} batches are lost, and their producer sessions continue"
     elif problem:
-        # Read again. Where the log's beginning is deleted, the bridges know where shards were then; what the lake knows
-        # of that may come from markers that the log has lost.
-        found = later(facts.start) if facts.start else None
-        if found is not None or not facts.start:
+        # Reread the log. If its beginning has been deleted, the bridges know where the shards were at that point. The
+        # lake's knowledge of that may come from markers that the log has lost.
+        bridge_state = later(facts.start) if facts.start else None
+        if bridge_state is not None or not facts.start:
             states = [other.state for other in others() if other is not None and other.state]
             dedup.read_again(first_table, [PartitionDedup.from_bytes(state) for state in states])
-        if found is not None:
-            dedup.pass_hole(found.dedup, offset, found.headers, found.start_ms)
+        if bridge_state is not None:
+            dedup.pass_hole(bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms)
     dedup.next_offset = offset
     transaction = 0 if head is None else head.transaction
     return Partition(partition, dedup, transaction, facts.topic_id, facts.last_crc or 0), problem

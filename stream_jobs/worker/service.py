@@ -1,16 +1,19 @@
-"""The worker's event loop: buffers records, writes them to the lake in steps, follows the group's assignments.
+"""The worker's event loop: buffer records, write them to the lake in micro-batches, and handle rebalances.
 
-    assigned -> take up (position in the lake, state of the log) -> offsets to read from
-    offer    -> buffer -> every commit_interval_s, or step_bytes_max earlier, one step in its thread;
-                          where less than LITTLE_BYTES wait, TRICKLE_INTERVALS of them (at most TRICKLE_S_MAX) apart
+On an assignment, the service restores the partitions from the lake, checks them against the log, and returns the
+offsets to read from. It processes a micro-batch in a separate thread every `commit_interval_s`, or as soon as
+`step_bytes_max` is buffered. While less than LOW_TRAFFIC_BYTES is buffered, micro-batches are LOW_TRAFFIC_INTERVALS
+intervals apart, but at most LOW_TRAFFIC_S_MAX.
 
-While a step runs, records of the next one are taken until the buffer is full. Then `offer` does not return, Faust's
-queue fills and fetching stops, while heartbeats go on: backpressure costs the worker no membership.
+During a micro-batch, records are accepted until the buffer is full. Then `offer` blocks, Faust's queue fills and
+fetching stops. Heartbeats continue, so backpressure does not cost the worker its group membership.
 
-**Delivery**: only what the lake has committed is consumed. A new assignment drops everything in memory and takes it up
-from the lake again, so nothing depends on how a rebalance went. **Bounds**: `buffer_bytes_max`; ALARMS_MAX alarms are
-kept (all are logged); a seek that does not help is repeated once a second, and after SEEKS_MAX tries another reader is
-asked whether the log has the offsets at all.
+Guarantees: a record counts as consumed only once the lake has committed it. A new assignment discards all in-memory
+state and restores it from the lake, so nothing depends on how the rebalance went.
+
+Limits: the buffer holds `buffer_bytes_max`. All service alerts are logged, and the last ALERTS_MAX are kept for the
+status file. A seek that has no effect is repeated once a second. After SEEKS_MAX attempts, a separate client checks
+whether the log has those offsets at all.
 """
 
 from __future__ import annotations
@@ -44,29 +47,29 @@ SEEKS_MAX = 3
 TRICKLE_INTERVALS = 4
 TRICKLE_S_MAX = 2.0
 _AT_ONCE_S = 0.001
-"""What is due within that is due: a loop does not wait for the last digits of a clock, and would turn forever."""
+"""A deadline this close counts as reached. The event loop does not sleep for tiny durations and would spin forever."""
 _SEEK_INTERVAL_S = 1.0
 _TICK_S = 0.5
 _LOOK_INTERVAL_S = 5.0
-"""How often log and lake are asked whether they went on without us, while no records come."""
+"""How often an idle worker checks whether the log has restarted or another worker has written its partitions."""
 
 T = TypeVar("T")
 
 
 class Source(Protocol):
-    """Who brings the records: Faust, or a test."""
+    """The consumer that delivers records: Faust, or a fake in tests."""
 
     async def seek(self, positions: Mapping[int, int]) -> None:
-        """Go on at these offsets."""
+        """Continue reading at these offsets."""
         ...
 
     def end_offset(self, partition: int) -> int | None:
-        """The offset after the partition's last record, as far as known."""
+        """Return the partition's last known end offset, or None if it is unknown."""
         ...
 
 
 class WorkerService:
-    """One worker. All methods are for the event loop's thread."""
+    """Coordinates one worker. Except for `raise_alert()`, methods must be called in the event loop's thread."""
 
     def __init__(
         self,
@@ -76,7 +79,7 @@ class WorkerService:
         report: Callable[[Mapping[str, Any]], None],
         clock: Clock | None = None,
     ) -> None:
-        """`make_writer` gets the clock and what to call with an alarm; `report` gets the status' fields."""
+        """`make_writer` is called with the clock and an alert callback. `report` is called with the status fields."""
         self._settings = settings
         self._clock = clock or SystemClock()
         self._alarms: deque[dict[str, Any]] = deque(maxlen=ALARMS_MAX)
@@ -104,7 +107,7 @@ class WorkerService:
         self._ended = False
 
     def alarm(self, text: str) -> None:
-        """Something a person should know; kept for the status and logged. From any thread."""
+        """Log a service alert and keep it for the status file. Any thread may call this."""
         _log.error("ALARM %s", text)
         self._alarm_count += 1
         self._alarms.append({"at": self._clock.time_us() / 1e6, "text": text})
@@ -113,11 +116,11 @@ class WorkerService:
 
     @property
     def owns_any(self) -> bool:
-        """Whether the group gave this worker any partition."""
+        """Whether the group has assigned any partition to this worker."""
         return bool(self._partitions)
 
     def revoked(self) -> None:
-        """The partitions may be others' from now on: drop what is buffered, give up what waits for the lake."""
+        """Drop buffered records and abort pending lake operations, since other workers may now own the partitions."""
         self._generation += 1
         self._buffer.expect({})
         self._seeks.clear()
@@ -126,38 +129,38 @@ class WorkerService:
         self.writer.wake()
 
     async def assigned(self, numbers: Sequence[int]) -> dict[int, int]:
-        """Take up exactly these partitions; the offsets to read from.
+        """Restore the assigned partitions, and return the offsets to read from.
 
-        Raises StopError when the lake or the log does not answer within `lake_timeout_s`.
+        Raise StopError if the lake or the log does not respond within `lake_timeout_s`.
         """
         self.revoked()
         generation = self._generation
         async with self._lock:
             deadline_s = self._clock.monotonic_s() + self._settings.lake_timeout_s
 
-            def given_up() -> bool:
+            def should_abort() -> bool:
                 return generation != self._generation or self._clock.monotonic_s() > deadline_s
 
             try:
-                found = await self._in_thread(lambda: self.writer.take_up(numbers, given_up))
+                partitions = await self._in_thread(lambda: self.writer.take_up(numbers, should_abort))
             except GivenUpError as error:
                 if generation != self._generation:
                     return {}
                 raise StopError(
-                    f"partitions {sorted(numbers)} could not be taken up within {self._settings.lake_timeout_s:g} s "
-                    f"({error}); see that lake and log are there, then start again"
+                    f"partitions {sorted(numbers)} could not be restored within {self._settings.lake_timeout_s:g} s "
+                    f"({error}); check that the lake and the log are available, then restart the worker"
                 ) from None
             if generation != self._generation:
                 return {}
-            positions = self._adopt(found)
-        _log.info("partitions %s", ", ".join(f"{number} from {at}" for number, at in sorted(positions.items())))
+            positions = self._adopt(partitions)
+        _log.info("partitions %s", ", ".join(f"{number} from {offset}" for number, offset in sorted(positions.items())))
         self._assigned_once = True
         self.write_status()
         return positions
 
-    def _adopt(self, found: dict[int, Partition]) -> dict[int, int]:
-        self._partitions = found
-        positions = {number: partition.offset for number, partition in found.items()}
+    def _adopt(self, partitions: dict[int, Partition]) -> dict[int, int]:
+        self._partitions = partitions
+        positions = {number: partition.offset for number, partition in partitions.items()}
         self._buffer.expect(positions)
         self._waiting.clear()
         self._written = dict(positions)
@@ -165,31 +168,31 @@ class WorkerService:
         return positions
 
     def positions(self, numbers: Sequence[int]) -> dict[int, int]:
-        """What the lake has consumed of those of `numbers` that are ours: for lag displays."""
+        """Return the lake's offsets for those of the partitions that this worker owns. They are used to display lag."""
         return {number: self._written[number] for number in numbers if number in self._written}
 
-    async def _reload(self, why: str) -> None:
-        """Discard the state and take the same partitions up again. The caller holds the lock."""
+    async def _reload(self, reason: str) -> None:
+        """Discard the in-memory state and restore the same partitions again. The caller must hold the lock."""
         self._generation += 1
         generation = self._generation
         numbers = list(self._partitions)
         self._buffer.expect({})
         self._room.set()
-        _log.warning("taking up partitions %s again: %s", sorted(numbers), why)
+        _log.warning("restoring partitions %s again: %s", sorted(numbers), reason)
         try:
-            found = await self._in_thread(
+            partitions = await self._in_thread(
                 lambda: self.writer.take_up(numbers, lambda: self._stopping or generation != self._generation)
             )
         except GivenUpError as error:
-            _log.info("not taken up again: %s", error)  # what came between takes up what is ours then
+            _log.info("restore aborted: %s", error)  # If a rebalance interrupted this, it restores the new assignment.
             return
         if generation == self._generation:
-            await self._source.seek(self._adopt(found))
+            await self._source.seek(self._adopt(partitions))
 
     # Records
 
     async def offer(self, record: Record) -> None:
-        """Take a record; returns when there is room for another."""
+        """Buffer a record, and return once the buffer has capacity for another."""
         verdict = self._buffer.offer(record)
         if verdict is Offer.TAKEN:
             if not self._arrived.is_set():
@@ -209,17 +212,21 @@ class WorkerService:
         now_s = self._clock.monotonic_s()
         expected = self._buffer.expected(record.partition)
         assert expected is not None
-        sought_s, tries = self._seeks.get(record.partition, (-_SEEK_INTERVAL_S, 0))
+        sought_s, attempts = self._seeks.get(record.partition, (-_SEEK_INTERVAL_S, 0))
         if now_s < sought_s + _SEEK_INTERVAL_S:
-            return  # read before the seek took effect
-        if tries >= SEEKS_MAX and await self._is_hole(record, expected):
+            return  # The record was fetched before the seek took effect.
+        if attempts >= SEEKS_MAX and await self._is_hole(record, expected):
             await self._pass_hole(record, expected)
             return
-        self._seeks[record.partition] = (now_s, tries + 1)
+        self._seeks[record.partition] = (now_s, attempts + 1)
         await self._source.seek({record.partition: expected})
 
     async def _pass_hole(self, record: Record, expected: int) -> None:
-        """Where the log begins behind the hole, taking up again says how its epochs go on; another one is gone over."""
+        """Continue after offsets that the log does not have.
+
+        If they were deleted from the start of the log, restore the partitions, which determines where each producer
+        session continues. Otherwise raise an alert and skip them.
+        """
         self._seeks.pop(record.partition, None)
         async with self._lock:
             try:
@@ -232,14 +239,14 @@ class WorkerService:
                 await self._reload(f"the log has deleted {expected} to {record.offset - 1} of {record.partition}")
                 return
         self.alarm(
-            f"the log has no records {expected} to {record.offset - 1} of partition {record.partition}; going on "
-            f"at {record.offset}"
+            f"the log has no records {expected} to {record.offset - 1} of partition {record.partition}; "
+            f"continuing at {record.offset}"
         )
         self._buffer.skip_to(record.partition, record.offset)
         await self.offer(record)
 
     async def _is_hole(self, record: Record, expected: int) -> bool:
-        """Whether the log has nothing between the offset expected and the record, and the question still stands."""
+        """Return True if the log has nothing between `expected` and `record`, and `expected` is still current."""
         async with self._lock:
             try:
                 first = await self._in_thread(
@@ -249,15 +256,15 @@ class WorkerService:
                 return False
         return first == record.offset and self._buffer.expected(record.partition) == expected
 
-    # Steps
+    # Micro-batches
 
     async def run(self) -> None:
-        """Step until `stop`. Raises StopError where a person has to act."""
+        """Process micro-batches until `stop()` is called. Raise StopError if an operator must intervene."""
         ticker = asyncio.create_task(self._tick_forever())
         pump = asyncio.create_task(self._pump())
         try:
             done, _ = await asyncio.wait({ticker, pump}, return_when=asyncio.FIRST_COMPLETED)
-            with contextlib.suppress(GivenUpError):  # it waited for its turn while `stop` ended the worker
+            with contextlib.suppress(GivenUpError):  # A task was still queued when `stop` shut the worker down.
                 for task in done:
                     task.result()
         finally:
@@ -278,15 +285,18 @@ class WorkerService:
             await self._go_on()
 
     def _due_at_s(self) -> float:
-        """When the next step is due. Where little comes each transaction costs more than its rows, so they are further
-        apart; what comes after a pause does not wait longer for that."""
+        """Return the time at which the next micro-batch is due.
+
+        With low traffic, a transaction costs more than its rows, so micro-batches are spaced further apart. A record
+        that arrives after an idle period is not delayed by that spacing.
+        """
         interval_s = self._settings.commit_interval_s
-        little = self._buffer.waiting_bytes < LITTLE_BYTES
-        trickle_s = min(TRICKLE_S_MAX, TRICKLE_INTERVALS * interval_s) if little else 0.0
-        return max(self._oldest_s + interval_s, self._stepped_s + trickle_s)
+        is_low_traffic = self._buffer.waiting_bytes < LITTLE_BYTES
+        spacing_s = min(TRICKLE_S_MAX, TRICKLE_INTERVALS * interval_s) if is_low_traffic else 0.0
+        return max(self._oldest_s + interval_s, self._stepped_s + spacing_s)
 
     def _rearm(self) -> None:
-        """What came while the step ran is due when it would have been, and at once when it is much."""
+        """Schedule the records that arrived during a micro-batch: as usual, or immediately if they fill another."""
         self._due.clear()
         if self._buffer.waiting_bytes >= self._settings.step_bytes_max:
             self._due.set()
@@ -295,32 +305,34 @@ class WorkerService:
 
     async def _step(self) -> None:
         async with self._lock:
-            taken = self._buffer.take(self._settings.step_bytes_max)
+            buffered = self._buffer.take(self._settings.step_bytes_max)
             is_due = self.writer.holds_any if self._stopping else self.writer.is_due()
-            if not taken and not is_due:
+            if not buffered and not is_due:
                 self._rearm()
                 return
             self._oldest_s = self._clock.monotonic_s()
             generation = self._generation
 
-            def given_up() -> bool:
+            def should_abort() -> bool:
                 return generation != self._generation
 
             records: Mapping[int, Sequence[Record]] = {}
             try:
-                records, waits = await self._in_thread(lambda: self.writer.split(self._partitions, taken, given_up))
+                records, handovers = await self._in_thread(
+                    lambda: self.writer.split(self._partitions, buffered, should_abort)
+                )
                 if generation == self._generation:
-                    self._hold(waits)
+                    self._hold(handovers)
                 if records or is_due:
                     await self._in_thread(
-                        lambda: self.writer.step(self._partitions, records, given_up, hold=not self._stopping)
+                        lambda: self.writer.step(self._partitions, records, should_abort, hold=not self._stopping)
                     )
             except FencedError as error:
                 self._fenced += 1
                 if generation == self._generation:
                     await self._reload(str(error))
             except GivenUpError as error:
-                _log.warning("a transaction was given up: %s", error)
+                _log.warning("a transaction was abandoned: %s", error)
             else:
                 for number in records:
                     self._written[number] = self._partitions[number].offset
@@ -329,26 +341,31 @@ class WorkerService:
                 self._room.set()
                 self._rearm()
 
-    def _hold(self, waits: Sequence[Waiting]) -> None:
-        for waiting in waits:
-            _log.info("%s", waiting)
-            self._waiting[waiting.partition] = waiting
-            self._buffer.hold(waiting.partition, waiting.offset)
+    def _hold(self, handovers: Sequence[Waiting]) -> None:
+        for handover in handovers:
+            _log.info("%s", handover)
+            self._waiting[handover.partition] = handover
+            self._buffer.hold(handover.partition, handover.offset)
 
     async def _go_on(self) -> None:
-        """Read partitions on whose wait is over."""
+        """Resume the partitions whose shard handover is complete."""
         if not self._waiting or self._lock.locked():
             return
         async with self._lock:
-            generation, waits = self._generation, list(self._waiting.values())
+            generation = self._generation
+            handovers = list(self._waiting.values())
 
-            def over() -> list[int]:
-                return [w.partition for w in waits if self.writer.passed(self._partitions[w.partition], w)]
+            def find_completed() -> list[int]:
+                return [
+                    handover.partition
+                    for handover in handovers
+                    if self.writer.passed(self._partitions[handover.partition], handover)
+                ]
 
             try:
-                numbers = await self._in_thread(over)
+                numbers = await self._in_thread(find_completed)
             except RetryError as error:
-                _log.info("whether a shard has come over is not known now: %s", error)
+                _log.info("cannot check whether a shard handover is complete: %s", error)
                 return
             if numbers and generation == self._generation:
                 for number in numbers:
@@ -356,7 +373,7 @@ class WorkerService:
                 await self._source.seek({number: self._buffer.release(number) for number in numbers})
 
     async def stop(self) -> None:
-        """Write what is buffered if that goes within `stop_timeout_s`, then end `run`."""
+        """Write the buffered records if that is possible within `stop_timeout_s`, then make `run()` return."""
         self._stopping = True
         self._arrived.set()
         self._due.set()
@@ -364,7 +381,7 @@ class WorkerService:
         try:
             await asyncio.wait_for(self._step(), self._settings.stop_timeout_s)
         except (TimeoutError, GivenUpError):
-            _log.warning("what was buffered is left to the next start")
+            _log.warning("the buffered records were not written; they are read again at the next start")
         self._generation += 1
         self.writer.wake()
         self._ended = True
@@ -373,13 +390,14 @@ class WorkerService:
         try:
             await asyncio.wait_for(asyncio.shield(closing), max(1.0, self._settings.stop_timeout_s))
         except TimeoutError:
-            _log.warning("the lake did not let go in time; the next start applies what is decided")
+            _log.warning("the lake did not close in time; committed transactions are published at the next start")
         self.write_status("stopped")
 
     async def _in_thread(self, action: Callable[[], T]) -> T:
         if self._ended:
             raise GivenUpError("the worker has ended")
-        # Shielded: whoever waits may be cancelled, the thread goes on; there is one, so what comes next waits for it.
+        # The caller may be cancelled, but the action continues. There is only one thread, so the next action waits for
+        # it.
         future = asyncio.get_running_loop().run_in_executor(self._stepper, action)
         return await asyncio.shield(future)
 
@@ -393,7 +411,7 @@ class WorkerService:
             if self.writer.is_due():
                 self._arrived.set()
                 self._due.set()
-            # Also when nothing came here: another worker's transactions may wait for the one that may apply.
+            # Publish even when idle: this worker may hold the lease while another worker's transactions are pending.
             self.writer.apply_rest()
             self.write_status()
 
@@ -412,13 +430,14 @@ class WorkerService:
 
     async def _look(self) -> None:
         async with self._lock:
-            generation, partitions = self._generation, dict(self._partitions)
+            generation = self._generation
+            partitions = dict(self._partitions)
             if not partitions:
                 return
             try:
                 await self._in_thread(lambda: self.writer.check_idle(partitions))
             except RetryError as error:
-                _log.info("whether log or lake went on without us is not known now: %s", error)
+                _log.info("cannot check the log and the lake for changes: %s", error)
             except FencedError as error:
                 if generation == self._generation:
                     await self._reload(str(error))
@@ -426,8 +445,10 @@ class WorkerService:
                 await self._seek_unread(partitions)
 
     async def _seek_unread(self, partitions: Iterable[int]) -> None:
-        """What was fetched when Faust stopped its flow for a moment is gone, and nothing may come behind it that would
-        show that."""
+        """Seek to the expected offset of each partition that has unread records.
+
+        Faust drops fetched records when it pauses its flow, and no later record may arrive to reveal the gap.
+        """
         unread = {}
         for number in partitions:
             expected, end = self._buffer.expected(number), self._source.end_offset(number)
@@ -437,7 +458,7 @@ class WorkerService:
             await self._source.seek(unread)
 
     def write_status(self, state: str = "") -> None:
-        """Hand the status to whoever writes it; nothing before the first assignment, which is when we are ready."""
+        """Report the status. Nothing is reported before the first assignment, because a status signals readiness."""
         if not self._assigned_once:
             return
         self._report(self._fields(state))
@@ -450,6 +471,6 @@ class WorkerService:
             "alarms": list(self._alarms),
             "alarm_count": self._alarm_count,
             "fenced": self._fenced,
-            "moving": [str(waiting) for _, waiting in sorted(self._waiting.items())],
+            "moving": [str(handover) for _, handover in sorted(self._waiting.items())],
             "buffer_bytes": self._buffer.bytes,
         }

@@ -1,4 +1,4 @@
-"""What the worker's status file says: offsets, counts, freshness, seconds by phase, memory."""
+"""Build the fields of the worker's status file: offsets, counters, latency, time per phase and memory."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _PAGE_BYTES = 4096
 def status_fields(
     writer: LakeWriter, written: Mapping[int, int], ends: Mapping[int, int | None], now_s: float
 ) -> dict[str, Any]:
-    """JSON values. `written` is the lake's offset of each partition, `ends` the offset after its last record."""
+    """Return JSON-serializable fields. `written` has the lake's offset of each partition, and `ends` the log's."""
     counts = writer.counts
     waiting_for = writer.waiting_for or writer.applying_waits_for
     return {
@@ -47,12 +47,12 @@ def _partition(offset: int, end: int | None) -> dict[str, int | None]:
 
 
 def _rounded(seconds: Mapping[str, float]) -> dict[str, float]:
-    # A copy, since the threads that measure may add a phase meanwhile.
+    # Iterate over a copy, because other threads may add a phase concurrently.
     return {phase: round(value, 4) for phase, value in sorted(dict(seconds).items())}
 
 
 def _resident_bytes() -> int | None:
-    """Resident memory of this process; None where the system does not say."""
+    """Return the resident memory of this process, or None if the system does not report it."""
     try:
         with open("/proc/self/statm", encoding="ascii") as statm:
             return int(statm.read().split()[1]) * _PAGE_BYTES

@@ -1,10 +1,10 @@
-"""One step of the worker without the lake: records in, what every table gets out.
+"""Process one micro-batch without writing to the lake: turn records into the rows to append to each table.
 
-Phases, each timed in CPU seconds of its thread: dedup state, decode (bodies to columns), arrow (columns to tables),
-steps (the job's functions).
+The phases are timed separately: `fold` (deduplication), `decode` (bodies to columns), `arrow` (columns to tables) and
+`steps` (the job's functions).
 
-**Delivery**: pure but for the dedup states, which it moves on. A batch whose columns hold what Arrow refuses is found
-by trying its neighbours without it; it alone becomes a dead letter.
+Guarantees: processing advances the deduplication states and does no I/O of its own. A batch with data that Arrow
+rejects is isolated by bisection, and only that batch becomes a dead letter.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _FROM_FILES = pa.array([IMPORTED, REPLAYED])
 
 
 class Phases:
-    """Seconds by phase: CPU of the thread that ran it, and elapsed (which includes what other threads did for it)."""
+    """Accumulates seconds per phase: the calling thread's CPU time, and elapsed time, which includes other threads."""
 
     def __init__(self) -> None:
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
@@ -48,7 +48,7 @@ class Phases:
 
     @contextmanager
     def timed(self, phase: str) -> Iterator[None]:
-        """Add what the block takes to `phase`."""
+        """Add the duration of the `with` block to `phase`."""
         cpu_s, elapsed_s = time.thread_time(), time.monotonic()
         try:
             yield
@@ -59,10 +59,15 @@ class Phases:
 
 @dataclass(slots=True)
 class StepResult:
-    """What a step wants to append, and what it counted: `rows` and `batches` that one of the job's steps at least took.
-    `samples` are (ts, received_at) of some rows, for freshness; `steps` are those of the job that had rows, `failures`
-    has for each that failed how many batches, and the last reason in a line. `traced` are the batches
-    that were accepted, where there are traces."""
+    """The rows that a micro-batch appends, and its statistics.
+
+    Attributes:
+        rows: The number of input rows that at least one step accepted. `batches` counts batches in the same way.
+        samples: The (ts, received_at) columns of some rows, for measuring latency.
+        steps: The names of the steps that received rows.
+        failures: For each step that failed, the number of batches and the last error on one line.
+        traced: The headers of the accepted batches, if tracing is on.
+    """
 
     appends: dict[str, Any] = field(default_factory=dict)
     rows: int = 0
@@ -85,9 +90,10 @@ def run_step(
     phases: Phases,
     appends: Appends | None = None,
 ) -> StepResult:
-    """Deduplicate and decode `records` (by partition, in offset order) and run the job's steps on what was accepted.
+    """Deduplicate and decode `records`, and run the job's steps on the accepted batches.
 
-    `appends`: what the transaction has already, to which it is added.
+    `records` are grouped by partition, in offset order. If `appends` is given, the results are added to the rows that
+    it already has.
     """
     deduplicated = Deduplicated()
     with phases.timed("fold"):
@@ -96,24 +102,24 @@ def run_step(
     result = run_deduplicated(job, deduplicated, phases, appends)
     result.streams = {batch.header.stream for batch in deduplicated.accepted if batch.header.kind is Kind.BATCH}
     if tracing.ON:
-        result.traced = [one.header for one in deduplicated.accepted if one.header.kind is Kind.BATCH]
+        result.traced = [record.header for record in deduplicated.accepted if record.header.kind is Kind.BATCH]
     return result
 
 
 def run_deduplicated(
     job: Job, deduplicated: Deduplicated, phases: Phases, appends: Appends | None = None
 ) -> StepResult:
-    """Decode what a dedup state accepted and run the job's steps on it."""
+    """Decode records that have passed deduplication, and run the job's steps on them."""
     with phases.timed("decode"):
         decoded = decode(deduplicated.accepted, job)
-    run = _Run(job, phases, appends or Appends(), deduplicated, decoded)
+    processor = _Run(job, phases, appends or Appends(), deduplicated, decoded)
     for group in decoded.groups.values():
-        run.group(group)
-    return run.finished()
+        processor.group(group)
+    return processor.finished()
 
 
 class _Run:
-    """The part of a step behind the dedup state: streams to tables."""
+    """Runs a job's steps on groups of decoded batches, and collects the result of the micro-batch."""
 
     def __init__(
         self, job: Job, phases: Phases, appends: Appends, deduplicated: Deduplicated, decoded: Decoded
@@ -126,11 +132,11 @@ class _Run:
         self._result = StepResult(outcomes=deduplicated.outcomes)
 
     def group(self, group: Group) -> None:
-        """Columns of a group to a table, then the job's steps."""
+        """Convert the group to an Arrow table and run the job's steps on it."""
         with self._phases.timed("arrow"):
-            rows, batches, records, refused = _table(group.batches, group.records, group.columns)
+            rows, batches, records, rejected = _table(group.batches, group.records, group.columns)
         if self._job.is_default:
-            self._letters += refused
+            self._letters += rejected
         if rows is None:
             return
         with self._phases.timed("steps"):
@@ -138,19 +144,19 @@ class _Run:
             output = run_steps(self._job, group.stream, rows, batch_rows, into=self._appends)
         names = [step.name for step in self._job.steps_of(group.stream)]
         self._result.steps.update(names)
-        not_taken: dict[int, list[int]] = {}
-        """Batch -> how many of its rows each of the steps refused."""
+        # For each batch, the number of its rows that each failing step rejected.
+        rejections: dict[int, list[int]] = {}
         for failure in output.failures:
             batch, record = batches[failure.batch], records[failure.batch]
             if batch.devices is None:
                 self._put_aside(failure, batch, record)
-                rows_refused = batch.header.rows
+                rejected_rows = batch.header.rows
             else:
-                rows_refused = self._one_device_at_a_time(failure.step, group, batch, record)
-            not_taken.setdefault(failure.batch, []).append(rows_refused)
-        by_all = [min(each) for each in not_taken.values() if len(each) == len(names)]
-        self._result.rows += rows.num_rows - sum(by_all)
-        self._result.batches += len(batches) - len(by_all)
+                rejected_rows = self._one_device_at_a_time(failure.step, group, batch, record)
+            rejections.setdefault(failure.batch, []).append(rejected_rows)
+        rejected_by_all = [min(counts) for counts in rejections.values() if len(counts) == len(names)]
+        self._result.rows += rows.num_rows - sum(rejected_by_all)
+        self._result.batches += len(batches) - len(rejected_by_all)
         if "ts" in rows.column_names and pa.types.is_timestamp(rows["ts"].type):
             self._result.samples.append(_sample(rows))
 
@@ -160,7 +166,7 @@ class _Run:
         self._result.failures[failure.step] = (count + 1, failure.text)
 
     def _one_device_at_a_time(self, step: str, group: Group, batch: Batch, record: Record) -> int:
-        """Run the step on what each device has in the batch; how many rows are of those for which it fails."""
+        """Rerun a step on each device's rows of the batch, and return the number of rows that still fail."""
         job = self._job.only(step)
         assert job is not None, step
         parts = list(by_device(batch, group.columns))
@@ -172,8 +178,9 @@ class _Run:
         return sum(parts[failure.batch][0].header.rows for failure in output.failures)
 
     def finished(self) -> StepResult:
-        """With dead letters and skips as tables."""
-        result, skipped = self._result, self._decoded.skipped
+        """Append the dead letters and gaps to their tables, and return the result."""
+        result = self._result
+        skipped = self._decoded.skipped
         if self._letters:
             self._appends.put(DEAD_LETTERS, dead_letter_rows(self._letters))
         if skipped:
@@ -186,10 +193,10 @@ class _Run:
 
 def _sample(rows: Any) -> tuple[Any, Any]:
     if "function" in rows.column_names:
-        # What was brought in from a file is as old as the file, which is no delay.
+        # Rows that were imported from a file are as old as the file. Their age is not latency.
         rows = rows.filter(pc.invert(pc.is_in(rows["function"].cast(pa.string()), _FROM_FILES)))
     if rows["unset_clock"].null_count < rows.num_rows:
-        # How old such a row is nobody knows.
+        # The age of a row from an unset clock is unknown.
         rows = rows.filter(pc.is_null(rows["unset_clock"]))
     stride = max(1, rows.num_rows // _SAMPLE_ROWS)
     sampled = rows.select(["ts", "received_at"]).take(pa.array(range(0, rows.num_rows, stride), pa.int64()))
@@ -200,7 +207,7 @@ _Table = tuple[Any, Sequence[Batch], Sequence[Record], list[DeadLetter]]
 
 
 def _table(batches: Sequence[Batch], records: Sequence[Record], columns: StreamColumns) -> _Table:
-    """The table of those batches that Arrow takes, and a dead letter for each other."""
+    """Return the table of all valid batches, those batches, their records, and a dead letter for each other batch."""
     try:
         return arrow_table(batches, columns), batches, records, []
     except DecodeError as error:

@@ -1,8 +1,9 @@
-"""Commits one step to the lake, and tries again while the lake cannot.
+"""Commit a micro-batch to the lake, and retry while the lake is unavailable.
 
-**Delivery**: preparing again after an error leaves an orphan file; a commit that is repeated is recognised by the lake.
-A worker that goes on from an old position is fenced (FencedError). **Bounds**: pauses between tries grow from
-RETRY_FIRST_S to RETRY_MOST_S; `given_up` ends the waiting at any moment.
+Guarantees: repeating the prepare phase after an error only leaves an orphan file, and the lake recognizes a repeated
+commit. A worker that commits from a stale position gets FencedError.
+
+Limits: the backoff grows from RETRY_FIRST_S to RETRY_MAX_S. The caller can abort the retries at any time.
 """
 
 from __future__ import annotations
@@ -25,19 +26,21 @@ __all__ = ["GivenUpError", "LakeView", "commit", "links_of", "repeated"]
 RETRY_FIRST_S = 0.1
 RETRY_MOST_S = 5.0
 WHOLE_BYTES = 16 * KIB
-"""A state that is smaller is kept whole each time, within the transaction's record."""
-CHANGES_SHARE, CHANGES_MAX = 1.0, 32
-"""When the changes since are more than that share of the whole state, or so many, it is kept whole again."""
+"""A deduplication state below this size is always stored in full, inside the commit record."""
+CHANGES_SHARE = 1.0
+"""The state is stored in full again when its deltas add up to more than this fraction of its size."""
+CHANGES_MAX = 32
+"""The state is also stored in full again after this many deltas."""
 
 T = TypeVar("T")
 
 
 class GivenUpError(RetryError):
-    """Nobody waits for this transaction any more: the partitions were taken away, or the worker ends."""
+    """The operation was abandoned, because the partitions were revoked or the worker is stopping."""
 
 
 class LakeView(Protocol):
-    """What the worker needs of `lake.commits.Commits`."""
+    """The methods of the lake's commit interface (`lake.commits`) that the worker needs."""
 
     def chain(self, job: str, partition: int) -> Any: ...
 
@@ -57,11 +60,12 @@ class LakeView(Protocol):
 
 
 def repeated(
-    action: Callable[[], T], given_up: Callable[[], bool], woken: threading.Event, report: Callable[[str], None]
+    action: Callable[[], T], should_abort: Callable[[], bool], woken: threading.Event, report: Callable[[str], None]
 ) -> T:
-    """`action()`, again after a pause while it raises RetryError; GivenUpError once `given_up()`.
+    """Call `action`, and retry with backoff while it raises RetryError.
 
-    `report` gets each error's text, and an empty one when it went through. `woken` ends a pause early.
+    `report` is called with each error message, and with "" on success. Setting `woken` ends a backoff early. Raise
+    AbandonedError once `should_abort()` returns True.
     """
     backoff = Backoff(RETRY_FIRST_S, RETRY_MOST_S)
     while True:
@@ -69,11 +73,11 @@ def repeated(
             result = action()
         except RetryError as error:
             report(str(error))
-            if given_up():
+            if should_abort():
                 raise GivenUpError(f"given up: {error}") from None
             woken.wait(backoff.next_s())
             woken.clear()
-            if given_up():
+            if should_abort():
                 raise GivenUpError(f"given up: {error}") from None
         else:
             report("")
@@ -81,7 +85,7 @@ def repeated(
 
 
 def links_of(partitions: Iterable[Partition], job: str, link: Callable[..., Any]) -> list[Any]:
-    """The lake's link of each partition, from where the lake has it to where its dedup state is."""
+    """Return an update for each partition that advances its position in the lake to its deduplication state."""
     links = []
     for partition in partitions:
         state, is_change = _state_of(partition)
@@ -110,38 +114,41 @@ def commit(
     retry: Callable[[Callable[[], Any]], Any],
     link: Callable[..., Any],
 ) -> int:
-    """Prepare and decide one transaction that moves `partitions` to where their dedup states are; its number.
+    """Commit `appends` and the partitions' new positions in one transaction, and return its number.
 
-    `link` makes the lake's Link from keywords. Afterwards each partition goes on from the new transaction.
+    `link` builds a position update from keyword arguments. Each partition is updated to continue from the new
+    transaction.
     """
-    moved = list(partitions)
+    advanced = list(partitions)
     with phases.timed("state"):
-        links = links_of(moved, job, link)
+        links = links_of(advanced, job, link)
     with phases.timed("parquet"):
         prepared = retry(lambda: lake.prepare(appends, links))
     crash_point("worker.decide.before")
     with phases.timed("decide"):
         transaction: int = retry(lambda: lake.commit(prepared))
     crash_point("worker.decide.after")
-    for partition, each in zip(moved, links, strict=True):
+    for partition, update in zip(advanced, links, strict=True):
         partition.transaction = transaction
-        if not getattr(each, "is_change", False):
-            partition.whole_bytes, partition.changes_bytes = len(each.state), ()
-        elif len(each.state) > INLINE_CHANGE_BYTES_MAX:
-            partition.changes_bytes += (len(each.state),)
+        if not getattr(update, "is_change", False):
+            partition.whole_bytes, partition.changes_bytes = len(update.state), ()
+        elif len(update.state) > INLINE_CHANGE_BYTES_MAX:
+            partition.changes_bytes += (len(update.state),)
         else:
-            continue  # the next change has it in it again
+            continue  # The next delta includes this one again.
         partition.dedup.kept()
     return transaction
 
 
 def _state_of(partition: Partition) -> tuple[bytes, bool]:
-    """What the transaction keeps of the dedup state, and whether that is only what has changed: where there are many
-    devices, most were not heard since the last one."""
-    changes = partition.dedup.changes() if partition.whole_bytes >= WHOLE_BYTES else None
-    if changes is not None:
-        all_bytes = sum(partition.changes_bytes) + len(changes)
-        if all_bytes <= partition.whole_bytes * CHANGES_SHARE and len(partition.changes_bytes) < CHANGES_MAX:
-            return changes, True
-    whole = partition.dedup.to_bytes()
-    return (whole if len(whole) < WHOLE_BYTES else partition.dedup.to_bytes(changed_later=True)), False
+    """Return the deduplication state to store, and whether it is a delta.
+
+    Deltas save space in a large fleet, where most devices have sent nothing since the last transaction.
+    """
+    delta = partition.dedup.changes() if partition.whole_bytes >= WHOLE_BYTES else None
+    if delta is not None:
+        total_bytes = sum(partition.changes_bytes) + len(delta)
+        if total_bytes <= partition.whole_bytes * CHANGES_SHARE and len(partition.changes_bytes) < CHANGES_MAX:
+            return delta, True
+    full_state = partition.dedup.to_bytes()
+    return (full_state if len(full_state) < WHOLE_BYTES else partition.dedup.to_bytes(changed_later=True)), False

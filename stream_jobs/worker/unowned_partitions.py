@@ -1,10 +1,13 @@
-"""Partitions that belong to nobody: a worker without any asks the group, and ends when some are left over.
+"""Stop a worker that has no partitions if some partitions of its group have no owner.
 
-A group's leader once divided nothing (seen once, after the log and the worker were killed within half a second), and
-no member ever asked again. A worker that owns partitions would notice; one that owns none has nothing to notice by.
+This works around a failure that was seen once, after the log and the worker were killed within half a second: the
+group's leader assigned nothing, and no member triggered another rebalance. A worker that owns partitions would notice
+the problem, but one without any cannot.
 
-**Delivery**: ending is harmless: the process is started again, joins anew, and the group divides once more.
-**Bounds**: one question every `interval_s`, none while this worker has partitions; two answers in a row must agree.
+Guarantees: exiting is safe. The process is restarted and rejoins the group, which triggers a rebalance.
+
+Limits: the group is queried once per `interval_s`, and only while this worker has no partitions. Two consecutive
+responses must agree.
 """
 
 from __future__ import annotations
@@ -21,22 +24,24 @@ _log = logging.getLogger("edgewater.worker")
 
 
 async def watch_orphans(owns_any: Callable[[], bool], unowned: Callable[[], set[int]], interval_s: float) -> None:
-    """Watch until cancelled. StopError when partitions stay without an owner; `unowned` runs in a thread of its own,
-    and answers an empty set while the group is being divided."""
-    before: set[int] = set()
+    """Poll until cancelled, and raise StopError if partitions remain without an owner.
+
+    `unowned` is called in a separate thread, and must return an empty set during a rebalance.
+    """
+    previous: set[int] = set()
     while True:
         await asyncio.sleep(interval_s)
         if owns_any():
-            before = set()
+            previous = set()
             continue
         try:
-            now = await asyncio.to_thread(unowned)
+            current = await asyncio.to_thread(unowned)
         except RetryError as error:
-            _log.info("who owns which partition is not known: %s", error)
-            now = set()
-        if before & now:
+            _log.info("cannot check which partitions have an owner: %s", error)
+            current = set()
+        if previous & current:
             raise StopError(
-                f"partitions {sorted(before & now)} belong to no worker of the group, and this one has none; "
-                "it must be started again, so that the group divides them anew"
+                f"partitions {sorted(previous & current)} belong to no worker of the group, and this one has none; "
+                "it must be started again, so that the group rebalances"
             )
-        before = now
+        previous = current

@@ -105,7 +105,7 @@ class Checks:
     def stopped(self, name: str, text: str) -> None:
         """A process ended since a person has to act, which here nobody should; but it may have waited too long."""
         self._world.note("%s stops: %s", name, text)
-        if "could not be taken up within" not in text:
+        if "could not be restored within" not in text:
             self.violation(f"{name} stops: {text}")
         self.stops.append(text)
 

@@ -295,7 +295,13 @@ SABOTAGES = (
     ),
     Sabotage(
         "behind records that a limit deleted unlanded, their epochs go on",
-        (Edit("stream_jobs.worker.lake_writer:restore", "if (found := later(facts.start)) is not None:", "if False:"),),
+        (
+            Edit(
+                "stream_jobs.worker.lake_writer:restore",
+                "if (bridge_state := later(facts.start)) is not None:",
+                "if False:",
+            ),
+        ),
         focus=("expire", "kill_worker", "rebalance"),
     ),
     Sabotage(
@@ -303,7 +309,7 @@ SABOTAGES = (
         (
             Edit(
                 "stream_jobs.worker.lake_writer:restore",
-                "else PartitionDedup.from_bytes(known.state)",
+                "else PartitionDedup.from_bytes(committed.state)",
                 "else PartitionDedup(partition, first_table)",
             ),
         ),

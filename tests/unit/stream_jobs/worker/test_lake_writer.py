@@ -67,7 +67,7 @@ def test_a_table_that_changed_in_between_is_asked_again(world: World) -> None:
     for _ in range(REFUSALS_MAX - 1):
         with pytest.raises(FencedError):
             world.step(readings_message("pi", 2))
-    with pytest.raises(StopError, match="the lake refuses what it took when asked: no; please report it"):
+    with pytest.raises(StopError, match="the lake rejects rows that passed its schema check: no; please report it"):
         world.step(readings_message("pi", 2))
 
 
@@ -103,7 +103,7 @@ def test_what_was_read_before_the_log_was_started_again_is_dropped(world: World)
     late = {0: records_of(0, others[2:], 3)}
     assert world.writer.split(partitions, late, lambda: False)[0] == late, "nobody knows yet"
     world.log.restart()
-    with pytest.raises(FencedError, match="the log was connected to again, and may have been truncated meanwhile"):
+    with pytest.raises(FencedError, match="reconnected to the log, which may have been truncated meanwhile"):
         world.writer.split(partitions, late, lambda: False)
     partitions = world.writer.take_up([0], lambda: False)
     assert partitions[0].offset == 0
@@ -233,7 +233,7 @@ def test_failures_are_told_now_and_then(caplog: pytest.LogCaptureFixture) -> Non
         clock.advance(11)
         world.step(readings_message("pi", 4))
     world.writer.close()
-    tail = f"batches, which are in the table dead_letters; the last: ValueError: always ({__file__}:{line})"
+    tail = f"batches (see the table dead_letters); last error: ValueError: always ({__file__}:{line})"
     assert [record.getMessage() for record in caplog.records] == [
         f"step fails failed for 2 {tail}", f"step fails failed for 2 {tail}",
     ]  # fmt: skip
@@ -304,7 +304,7 @@ def test_an_idle_worker_notices_that_log_or_lake_went_on_without_it(world: World
     partitions = world.writer.take_up([0], lambda: False)
     world.writer.check_idle(partitions)
     world.log.restart()
-    with pytest.raises(FencedError, match="connected to again"):
+    with pytest.raises(FencedError, match="reconnected to the log"):
         world.writer.check_idle(partitions)
     partitions = world.writer.take_up([0], lambda: False)
     other = LakeWriter(

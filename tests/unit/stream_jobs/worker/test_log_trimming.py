@@ -132,7 +132,7 @@ class TestTrimming:
         log = _Log(900, [100, 600, 850])
         log.committed = {"other": {0: 700}}
         subject, clock = trimming(log, {("job", 0): chain(800)}, 100)
-        assert subject.step() == "deleted 99 records of the log that everybody has consumed"
+        assert subject.step() == "deleted 99 consumed records from the log"
         assert (log.start, log.closed) == (99, 1)
         assert subject.fields() == {
             "log_records_deleted": 99, "log_kept_from": {"0": [100, "the bridges' oldest checkpoint"]}
@@ -140,14 +140,14 @@ class TestTrimming:
         log.values = log.values[1:]
         assert subject.step() is None
         clock.now_s += INTERVAL_S
-        assert subject.step() == "deleted 500 records of the log that everybody has consumed"
+        assert subject.step() == "deleted 500 consumed records from the log"
         assert log.start == 599
 
     def test_young_records_stay(self) -> None:
         """Whatever has written: the age is the log's own append time."""
         log = _Log(900, [900])
         subject, _ = trimming(log, {("job", 0): chain(900)}, 400)
-        assert subject.step() == "deleted 599 records of the log that everybody has consumed"
+        assert subject.step() == "deleted 599 consumed records from the log"
         assert subject.fields()["log_kept_from"] == {"0": [600, "its age"]}
 
     @pytest.mark.parametrize("stands", [chain(800, "gone"), chain(800, content=b"other"), chain(901)])
@@ -171,7 +171,7 @@ class TestTrimming:
         log = _Log(1000, [200, 400, 600])
         log.deletes_checkpoint = True
         subject, _ = trimming(log, {("job", 0): chain(900)}, 0)
-        assert subject.step() == "deleted 399 records of the log that everybody has consumed"
+        assert subject.step() == "deleted 399 consumed records from the log"
 
     def test_nothing_goes_before_anything_has_landed(self) -> None:
         """A lake without a chain says nothing about what has written."""

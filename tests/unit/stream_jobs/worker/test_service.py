@@ -271,7 +271,7 @@ def test_an_assignment_waits_for_the_log_and_then_gives_up() -> None:
     hasty.log.failures = 1000
 
     async def giving_up() -> None:
-        with pytest.raises(StopError, match="could not be taken up within 1 s"):
+        with pytest.raises(StopError, match="could not be restored within 1 s"):
             await hasty.service.assigned([0])
 
     run(hasty, giving_up)
