@@ -1,1 +1,1 @@
-"""The commands of the stream side: jobs, mapping, dead letters, and the services of a cluster."""
+"""The commands for jobs, mappings, shards and dead letters, and those that run a bridge or a worker."""

@@ -1,7 +1,8 @@
-"""`edgewater bridge run`: options, signals, exit status.
+"""The command `edgewater bridge run`.
 
-**Delivery**: exit status 0 after SIGTERM or SIGINT, 1 where a person has to act (the last line says what).
-**Bounds**: ends within `stop_timeout_s` and the log's timeout.
+The exit status is 0 after SIGTERM or SIGINT. It is 1 if an operator must intervene, and the last line says why.
+
+Limits: shutdown takes at most `stop_timeout_s` plus the log's timeout.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ __all__ = ["add_options_to", "run"]
 
 
 def add_options_to(parser: argparse.ArgumentParser) -> None:
-    """Options of `edgewater bridge run`."""
+    """Add the options of `edgewater bridge run`."""
     parser.add_argument(
         "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [bridge]"
     )
@@ -29,7 +30,7 @@ def add_options_to(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Run one bridge until it is told to end; StopError when a person has to act."""
+    """Run one bridge until it receives a signal. Raise StopError if an operator must intervene."""
     from stream_jobs.bridge.service import BridgeService
 
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")

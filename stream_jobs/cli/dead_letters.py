@@ -1,6 +1,8 @@
-"""`edgewater dead-letters list|show|replay`: the lake's own two commands, and the one that needs jobs and mappings.
+"""The commands `edgewater dead-letters list|show|replay`.
 
-**Bounds**: the newest `--limit` letters, and the reasons of `LEFT_SHOWN` that stay.
+`list` and `show` come from the `lake` package. `replay` is defined here because it needs jobs and mappings.
+
+Limits: `replay` processes the newest `--limit` dead letters, and prints the reasons for FAILURES_SHOWN_MAX failures.
 """
 
 from __future__ import annotations
@@ -26,25 +28,25 @@ LIMIT = 100_000
 LEFT_SHOWN = 20
 
 _WHAT = """\
-What was wrong has been fixed: a job's step, a mapping, or Edgewater itself. The rows are written, and the letter goes,
-in one transaction. What cannot be written stays as it is."""
+Use this after you have fixed a job's step or a mapping, or upgraded Edgewater. One transaction writes the rows and
+deletes the dead letter. Dead letters that still fail are left unchanged."""
 
 
 def add_commands(parser: argparse.ArgumentParser) -> None:
-    """`edgewater dead-letters ...`."""
+    """Add the subcommands of `edgewater dead-letters`."""
     commands = add_dead_letter_commands(parser)
     replay = add_command(
         commands,
         "replay",
         _replay,
-        "write what was put aside, after its reason is fixed",
+        "reprocess dead letters after their cause is fixed",
         "  edgewater dead-letters replay edgewater.batches/0/1234\n"
         "  edgewater dead-letters replay --job alerts --jobs alerts.py\n"
         "  edgewater dead-letters replay --all --config edgewater.toml --dry-run\n",
         _WHAT,
     )
     replay.add_argument("ids", nargs="*", metavar="ID", help="from `edgewater dead-letters list`")
-    replay.add_argument("--all", action="store_true", help="all there are")
+    replay.add_argument("--all", action="store_true", help="replay all dead letters")
     add_choice(replay)
     add_limit(replay, LIMIT)
     replay.add_argument(
@@ -53,7 +55,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         type=Path,
         default=[],
         metavar="FILE.py",
-        help="job files besides Edgewater's own job: they get what no job could read, and what they put aside",
+        help="job files to run besides the default job; each gets its own dead letters and the unreadable ones",
     )
     replay.add_argument(
         "--config",
@@ -62,7 +64,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         metavar="FILE.toml",
         help="file with the [[mappings]] of third-party devices",
     )
-    replay.add_argument("--dry-run", action="store_true", help="say what would be written, and change nothing")
+    replay.add_argument("--dry-run", action="store_true", help="show what would be written, and change nothing")
 
 
 def _replay(arguments: argparse.Namespace) -> int:
@@ -74,26 +76,26 @@ def _replay(arguments: argparse.Namespace) -> int:
     from stream_jobs.mappings.config import load_mappings
     from stream_jobs.mappings.settings import MappingSettings
 
-    wanted = chosen(arguments)
-    is_chosen = any(value is not None for value in (wanted.device, wanted.job, wanted.since))
-    if bool(arguments.ids) + arguments.all + is_chosen != 1:
-        raise SettingsError("say which: ids, or --device, --job and --since, or --all")
+    letter_filter = chosen(arguments)
+    has_filter = any(value is not None for value in (letter_filter.device, letter_filter.job, letter_filter.since))
+    if bool(arguments.ids) + arguments.all + has_filter != 1:
+        raise SettingsError("select dead letters in one way: by id, with --device, --job and --since, or with --all")
     jobs = [load_job(), *(load_job(file) for file in arguments.jobs)]
     mappings = [] if arguments.config is None else load_mappings(arguments.config)
     settings = load(MappingSettings, "mapping", file=arguments.config)
     commits = opened_commits(arguments)
-    here = Lake(commits)
-    snapshot = here.snapshot()
+    lake = Lake(commits)
+    snapshot = lake.snapshot()
     if arguments.ids:
-        letters = [_without_payload(dead_letter(snapshot, one)) for one in dict.fromkeys(arguments.ids)]
+        letters = [_without_payload(dead_letter(snapshot, letter_id)) for letter_id in dict.fromkeys(arguments.ids)]
     else:
-        letters = dead_letters(snapshot, wanted, arguments.limit)[0][::-1]
+        letters = dead_letters(snapshot, letter_filter, arguments.limit)[0][::-1]
 
-    def begin(written: Written) -> Replay:
-        return Replay(jobs, mappings, settings.payload_bytes_max, here.check, written)
+    def create_converter(written: Written) -> Replay:
+        return Replay(jobs, mappings, settings.payload_bytes_max, lake.check, written)
 
-    with here:
-        outcome = replay(here, letters, begin, dry_run=arguments.dry_run)
+    with lake:
+        outcome = replay(lake, letters, create_converter, dry_run=arguments.dry_run)
     _tell(outcome, dry_run=arguments.dry_run)
     if outcome.written:
         _tell_of_jobs(commits.chains(), [job.name for job in jobs], letters)
@@ -101,21 +103,23 @@ def _replay(arguments: argparse.Namespace) -> int:
 
 
 def _tell_of_jobs(
-    chains: Mapping[tuple[str, int], ChainState], given: Sequence[str], letters: Sequence[Mapping[str, Any]]
+    positions: Mapping[tuple[str, int], ChainState], replayed_jobs: Sequence[str], letters: Sequence[Mapping[str, Any]]
 ) -> None:
-    """Name the jobs whose tables do not follow by themselves."""
+    """Name the jobs whose tables do not pick up the replayed rows automatically."""
     from stream_jobs.jobs.job import DEFAULT_JOB
     from stream_jobs.stateful.state_store import remembering
 
-    absent = sorted({job for (job, _), chain in chains.items() if chain.topic_id}.difference(given))
-    if absent and any(letter["job"] is None for letter in letters):
-        print(f"no job had read some of these; {', '.join(absent)} did not get them now either, for want of --jobs")
-    # They take for new what has a higher seq than they have seen.
-    behind = remembering(job for job, _ in chains)
-    if behind and any(letter["job"] in (None, DEFAULT_JOB) and letter["seq"] is not None for letter in letters):
+    omitted_jobs = sorted(
+        {job for (job, _), position in positions.items() if position.topic_id}.difference(replayed_jobs)
+    )
+    if omitted_jobs and any(letter["job"] is None for letter in letters):
+        print(f"some of these were new to all jobs, but {', '.join(omitted_jobs)} did not get them: not in --jobs")
+    # These jobs treat a row as new only if its seq is higher than any that they have seen.
+    stateful_jobs = remembering(job for job, _ in positions)
+    if stateful_jobs and any(letter["job"] in (None, DEFAULT_JOB) and letter["seq"] is not None for letter in letters):
         print(
-            f"{', '.join(behind)} may pass these rows by: `edgewater jobs rerun` brings them to steps with key=, and "
-            "any change of its text to a stored query"
+            f"{', '.join(stateful_jobs)} may skip these rows: `edgewater jobs rerun` backfills stateful steps, and "
+            "a stored query is recomputed when its text changes"
         )
 
 
@@ -127,17 +131,17 @@ def _tell(outcome: Outcome, *, dry_run: bool) -> None:
     from stream_jobs.dead_letters.replay import Outcome
 
     if outcome == Outcome():
-        print("there are no dead letters of these")
+        print("no dead letters match")
         return
-    would = "would be written" if dry_run else "written"
+    verb = "would be written" if dry_run else "written"
     tables = ", ".join(f"{rows:,} in {table}" for table, rows in sorted(outcome.tables.items()))
-    print(f"{_letters(outcome.written)} {would}{f': {tables}' if tables else ''}")
+    print(f"{_letters(outcome.written)} {verb}{f': {tables}' if tables else ''}")
     if outcome.known:
-        print(f"{_letters(outcome.known)} had been written before, and {'would go' if dry_run else 'went'}")
+        print(f"{_letters(outcome.known)} already in the lake, {'would be deleted' if dry_run else 'deleted'}")
     if outcome.gone:
-        print(f"{_letters(outcome.gone)} went meanwhile: somebody else replayed them")
+        print(f"{_letters(outcome.gone)} replayed by another process in the meantime")
     if outcome.left:
-        print(f"{_letters(len(outcome.left))} stayed:")
+        print(f"{_letters(len(outcome.left))} could not be replayed:")
     for identifier, reason in outcome.left[:LEFT_SHOWN]:
         print(f"  {escaped(identifier)}  {escaped(reason.strip().partition(chr(10))[0])}")
     if len(outcome.left) > LEFT_SHOWN:

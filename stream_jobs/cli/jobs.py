@@ -1,7 +1,7 @@
-"""`edgewater jobs new|check|run|rerun`: a job's file from its first line to a running worker.
+"""The commands `edgewater jobs new|check|run|rerun`.
 
-**Delivery**: `new` writes whole files or none and never over another; `check` runs the file and nothing else; `run` is
-`edgewater worker run --job FILE.py`.
+`new` never overwrites a file. `check` executes the job file but starts nothing. `run` is equivalent to `edgewater
+worker run --job FILE.py`.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ _NOT_WITH_RUN = ("job", "lake")
 
 
 def add_jobs_commands(parser: argparse.ArgumentParser) -> None:
-    """`edgewater jobs ...`."""
+    """Add the subcommands of `edgewater jobs`."""
     commands = parser.add_subparsers(dest="jobs_command", metavar="COMMAND", required=True)
     new = commands.add_parser(
         "new",
         help="write a commented job file and its test",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        description="Write NAME.py, a job to begin with, and test_NAME.py, which tests it without any service.",
+        description="Write NAME.py, a starter job, and test_NAME.py, which tests it without any running service.",
         epilog="examples:\n  edgewater jobs new alarms\n  edgewater jobs new alarms --dir factory\n",
     )
     new.add_argument("name", metavar="NAME", help="name of the job and of its file")
@@ -46,7 +46,7 @@ def add_jobs_commands(parser: argparse.ArgumentParser) -> None:
     new.set_defaults(run=_new)
     check = commands.add_parser(
         "check",
-        help="load a job file and say what it does",
+        help="validate a job file and list its steps and tables",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Load a job file as its worker would, and list its steps, streams and tables.",
         epilog="examples:\n  edgewater jobs check alarms.py\n",
@@ -55,10 +55,10 @@ def add_jobs_commands(parser: argparse.ArgumentParser) -> None:
     check.set_defaults(run=_check)
     run = commands.add_parser(
         "run",
-        help="run a job beside the default one",
+        help="run a job alongside the default job",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        description="Run a job's worker in the foreground until SIGTERM or Ctrl-C. A new job begins with the log's "
-        "first record. With a directory of a running `edgewater up` nothing else is needed.",
+        description="Run a job's worker in the foreground until SIGTERM or Ctrl-C. A new job starts at the log's "
+        "first record. If --dir is the directory of a running `edgewater up`, no other option is needed.",
         epilog="examples:\n  edgewater jobs run alarms.py\n"
         "  edgewater jobs run alarms.py --bootstrap-servers 10.0.0.5:9092 --dir lake\n",
     )
@@ -87,10 +87,10 @@ def _new(arguments: argparse.Namespace) -> int:
         name = ""
     if not name.isidentifier() or keyword.iskeyword(name) or name in sys.stdlib_module_names or name == "readings":
         raise StopError(
-            f"a job cannot be named {quoted(arguments.name)}; use a letter and then letters, digits, '_', but no word "
-            "of Python, no module's name, and not readings"
+            f"a job cannot be named {quoted(arguments.name)}; use a letter and then letters, digits, '_', but not a "
+            "Python keyword, the name of a standard module, or readings"
         )
-    # A table has a name in lower case.
+    # Table names are in lower case.
     table = name.lower().lstrip("_") or "rows"
     files = {
         arguments.dir / f"{name}.py": JOB.format(name=name, table=table),
@@ -129,24 +129,27 @@ def _described(job: Job) -> list[str]:
         rows.append((step.name, step.stream, ", ".join(step.tables), str(code.co_firstlineno) if code else "-"))
     lines = [f"job {job.name}", *(f"  {line}" for line in aligned(rows) if job.steps)]
     if job.keyed:
-        keyed = [("step", "stream", "tables", "remembers", "line")]
-        for each in job.keyed:
-            remembers = f"{', '.join(each.state) or 'nothing'} by {', '.join(each.key)}"
-            line = str(each.function.__code__.co_firstlineno)
-            keyed.append((each.name, each.stream, ", ".join(each.tables), remembers, line))
-        lines += [f"  {line}" for line in aligned(keyed)]
+        stateful_rows = [("step", "stream", "tables", "state", "line")]
+        for definition in job.keyed:
+            state = f"{', '.join(definition.state) or 'nothing'} by {', '.join(definition.key)}"
+            line = str(definition.function.__code__.co_firstlineno)
+            stateful_rows.append((definition.name, definition.stream, ", ".join(definition.tables), state, line))
+        lines += [f"  {line}" for line in aligned(stateful_rows)]
     if job.queries:
         from lake.query.saved_queries import doubts_of, read_by
 
         queries = [("table", "a query of", "line")]
-        queries += [(name, ", ".join(read_by(name, each.text)), str(each.line)) for name, each in job.queries.items()]
+        queries += [
+            (name, ", ".join(read_by(name, definition.text)), str(definition.line))
+            for name, definition in job.queries.items()
+        ]
         lines += [f"  {line}" for line in aligned(queries)]
         for name, query in job.queries.items():
-            lines += [f"warning: line {query.line}: {name}: {doubt}" for doubt in doubts_of(name, query.text)]
+            lines += [f"warning: line {query.line}: {name}: {warning}" for warning in doubts_of(name, query.text)]
     for stream in dict.fromkeys(step.stream for step in job.steps):
         columns = job.streams.get(stream)
-        told = ", ".join(f"{name} {kind}" for name, kind in columns.items()) if columns else "as they are sent"
-        lines.append(f"stream {stream}: columns {told}")
+        schema = ", ".join(f"{name} {kind}" for name, kind in columns.items()) if columns else "as they are sent"
+        lines.append(f"stream {stream}: columns {schema}")
     return lines
 
 
@@ -155,14 +158,14 @@ def _described(job: Job) -> list[str]:
 _RunSettings = dataclasses.make_dataclass(
     "_RunSettings",
     [
-        (each.name, each.type, dataclasses.field(default=each.default, metadata=dict(each.metadata)))
-        for each in dataclasses.fields(WorkerSettings)
-        if each.name not in _NOT_WITH_RUN
+        (field.name, field.type, dataclasses.field(default=field.default, metadata=dict(field.metadata)))
+        for field in dataclasses.fields(WorkerSettings)
+        if field.name not in _NOT_WITH_RUN
     ],
     frozen=True,
     kw_only=True,
 )
-"""The settings of a worker whose job and lake are given otherwise."""
+"""The worker's settings without `job` and `lake`, which `jobs run` takes from its arguments."""
 
 
 def _run(arguments: argparse.Namespace) -> int:
@@ -175,7 +178,7 @@ def _run(arguments: argparse.Namespace) -> int:
 def _told(job: Job, settings: WorkerSettings) -> None:
     print("\n".join(_described(job)))
     if not job.steps and not job.follows_the_lake:
-        print(f"the lake {settings.lake} has them from now on; nothing has to run", flush=True)
+        print(f"the lake {settings.lake} now has these views; no process needs to keep running", flush=True)
         return
     print(f"from the log at {settings.bootstrap_servers} into the lake {settings.lake}; Ctrl-C ends", flush=True)
 
@@ -188,16 +191,16 @@ def _settings_of(arguments: argparse.Namespace) -> WorkerSettings:
     if flags["run_dir"] is None and run_dir.is_dir():
         flags["run_dir"] = str(run_dir)
     settings = load(WorkerSettings, "worker", file=arguments.config, flags=flags)
-    if settings.bootstrap_servers == WorkerSettings.bootstrap_servers and (found := _log_in(run_dir)):
-        settings = dataclasses.replace(settings, bootstrap_servers=found)
+    if settings.bootstrap_servers == WorkerSettings.bootstrap_servers and (address := _log_in(run_dir)):
+        settings = dataclasses.replace(settings, bootstrap_servers=address)
     return settings
 
 
 def _lake_in(directory: Path) -> Path:
-    """The lake that `directory` is or has. StopError: there is none."""
-    for place in (directory, directory / "lake"):
-        if (place / "lake.json").is_file():
-            return place
+    """Return `directory` if it is a lake, or the lake inside it. Raise StopError if there is none."""
+    for candidate in (directory, directory / "lake"):
+        if (candidate / "lake.json").is_file():
+            return candidate
     raise StopError(
         f"there is no lake in {directory}; start the stack first (`edgewater up --dir {directory}`), or give the "
         "directory of one with --dir"
@@ -205,7 +208,7 @@ def _lake_in(directory: Path) -> Path:
 
 
 def _log_in(run_dir: Path) -> str:
-    """host:port of the log of a stack that runs there, or nothing."""
+    """Return host:port of the embedded log whose status file is in `run_dir`, or "" if there is none."""
     try:
         status = read_status(run_dir, "log") or {}
     except (OSError, ValueError):

@@ -1,8 +1,9 @@
-"""`edgewater mapping run|check|learn|presets`: options, signals, exit status.
+"""The commands `edgewater mapping run|check|learn|presets`.
 
-**Delivery**: `run`: exit status 0 after SIGTERM or SIGINT, 1 where a person has to act. `check` starts nothing: exit
-status 0 when the settings are right (and the message becomes rows or is passed over), 1 when not.
-**Bounds**: `run` ends within `stop_timeout_s` and the log's timeout.
+`run` exits with 0 after SIGTERM or SIGINT, and with 1 if an operator must intervene. `check` starts nothing. It exits
+with 0 if the settings are valid and the message is either converted to rows or ignored, and with 1 otherwise.
+
+Limits: `run` shuts down within `stop_timeout_s` plus the log's timeout.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from edgewater.protocol.streams import READINGS
 from edgewater.settings.loading import add_options, flags_from, load
 from edgewater.system.gc_tuning import collect_seldom
 from edgewater.text.escaping import escaped
+from edgewater.text.plurals import count_of
 from edgewater.text.tables import aligned
 from stream_jobs.mappings.config import KEYS, load_mappings
 from stream_jobs.mappings.decode import Decoder, Item
@@ -50,10 +52,10 @@ _LEARN_EXAMPLES = """examples:
 
 
 def add_commands(parser: argparse.ArgumentParser) -> None:
-    """`edgewater mapping ...`."""
+    """Add the subcommands of `edgewater mapping`."""
     commands = parser.add_subparsers(dest="mapping_command", metavar="COMMAND", required=True)
     raw = argparse.RawDescriptionHelpFormatter
-    run_help = "run the mappings: messages of third-party devices into the log"
+    run_help = "convert the messages of third-party devices to rows, and write them to the log"
     run = commands.add_parser("run", help=run_help, description=run_help, epilog=_RUN_EXAMPLES, formatter_class=raw)
     _add_config(run)
     add_options(run, MappingSettings)
@@ -65,10 +67,10 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     _add_config(check)
     check.add_argument("--topic", help="the topic of a message")
     check.add_argument("--payload", help="its payload (default: standard input)")
-    check.add_argument("--json", action="store_true", help="rows as JSON, one a line")
+    check.add_argument("--json", action="store_true", help="print one JSON object per row")
     check.set_defaults(run=_check)
     _add_learn(commands)
-    presets_help = "show the ready mappings, and the keys of a [[mappings]] table"
+    presets_help = "list the preset mappings, and the keys of a [[mappings]] table"
     presets = commands.add_parser(
         "presets",
         help=presets_help,
@@ -80,20 +82,20 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_learn(commands: Any) -> None:
-    told = "listen to a broker, and propose a settings file for the devices that are heard"
+    summary = "listen to a broker, and propose mappings for the devices that publish there"
     learn = commands.add_parser(
         "learn",
-        help=told,
-        description=f"{told}; it shows what each topic becomes",
+        help=summary,
+        description=f"{summary}; it shows what each topic becomes",
         epilog=_LEARN_EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     source = learn.add_mutually_exclusive_group(required=True)
     source.add_argument("--mqtt", metavar="URL", help="the broker: mqtt(s)://[user:password@]host[:port]")
     source.add_argument(
-        "--from", dest="recorded", type=Path, metavar="FILE", help="messages, as mosquitto_sub -v has them"
+        "--from", dest="recorded", type=Path, metavar="FILE", help="recorded output of mosquitto_sub -v"
     )
-    learn.add_argument("--topic", default="#", help="what to listen to (default: everything)")
+    learn.add_argument("--topic", default="#", help="topic filter to subscribe to (default: all topics)")
     learn.add_argument("--seconds", type=float, default=60.0, help="how long to listen (default: 60; Ctrl-C ends it)")
     learn.add_argument(
         "--output", type=Path, metavar="FILE.toml", help="a new file for the mappings (default: print them)"
@@ -108,26 +110,26 @@ def _learn(arguments: argparse.Namespace) -> int:
     if arguments.output is not None and arguments.output.exists():
         raise SettingsError(f"{arguments.output} exists; give --output a new file")
     if arguments.recorded is not None:
-        heard = recorded(arguments.recorded)
+        messages = recorded(arguments.recorded)
     else:
         stopped = threading.Event()
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: stopped.set())
         print(f"listening for {arguments.seconds:g} s; Ctrl-C ends it earlier", file=sys.stderr)
-        heard = listen(arguments.mqtt, arguments.topic, arguments.seconds, stopped.is_set)
-    if not heard:
-        print("no message was heard; listen longer with --seconds, or check --topic", file=sys.stderr)
+        messages = listen(arguments.mqtt, arguments.topic, arguments.seconds, stopped.is_set)
+    if not messages:
+        print("no message was received; listen longer with --seconds, or check --topic", file=sys.stderr)
         return 1
-    proposal = propose(heard)
+    proposal = propose(messages)
     print(proposal.text, end="")
     if arguments.output is not None:
-        # The URL may have a password, which belongs in the file and not on a screen.
+        # The URL may contain a password, so it is written to the file but not printed.
         broker = f"[mapping]\nmqtt = {toml_text(arguments.mqtt)}\n\n" if arguments.mqtt else ""
         with open(
             arguments.output, "x", encoding="utf-8", opener=lambda path, flags: os.open(path, flags, 0o600)
         ) as file:
             file.write(broker + proposal.text)
-    print(f"{proposal.taken} topics are taken, {proposal.passed_over} passed over", file=sys.stderr)
+    print(f"{count_of(proposal.taken, 'topic')} mapped, {proposal.passed_over} ignored", file=sys.stderr)
     return 0
 
 
@@ -153,22 +155,22 @@ def _check(arguments: argparse.Namespace) -> int:
     settings = load(MappingSettings, "mapping", file=arguments.config)
     if arguments.topic is None:
         if arguments.payload is not None:
-            raise SettingsError("--payload needs its --topic, since the topic says which mapping takes it")
+            raise SettingsError("--payload needs its --topic, because the topic selects the mapping")
         for mapping in mappings:
             preset = f", preset {mapping.preset}" if mapping.preset else ""
             print(escaped(f"{mapping.name}: {mapping.topic} -> {mapping.stream}{preset} ({mapping.place})"))
         return 0
-    # One byte more than there may be, and the end of the line: enough to be refused.
-    most = settings.payload_bytes_max + 2
-    payload = sys.stdin.buffer.read(most) if arguments.payload is None else os.fsencode(arguments.payload)
-    # A shell adds the end of the line, a device does not.
+    # Read one byte over the limit, plus a newline. That is enough for an oversized payload to be rejected.
+    read_limit = settings.payload_bytes_max + 2
+    payload = sys.stdin.buffer.read(read_limit) if arguments.payload is None else os.fsencode(arguments.payload)
+    # A shell adds a trailing newline that a device would not send.
     payload = payload.removesuffix(b"\n")
-    taking = [mapping for mapping in mappings if matches(mapping.topic, arguments.topic)]
-    if not taking:
-        known = ", ".join(f"{mapping.name} ({mapping.topic})" for mapping in mappings)
-        raise SettingsError(f"no mapping takes the topic {arguments.topic}; there are {known}")
+    matching = [mapping for mapping in mappings if matches(mapping.topic, arguments.topic)]
+    if not matching:
+        available = ", ".join(f"{mapping.name} ({mapping.topic})" for mapping in mappings)
+        raise SettingsError(f"no mapping matches the topic {arguments.topic}; there are {available}")
     status = 0
-    for mapping in taking:
+    for mapping in matching:
         status = max(status, _show(mapping, arguments.topic, payload, settings.payload_bytes_max, arguments.json))
     return status
 
@@ -183,14 +185,14 @@ def _show(mapping: Mapping, topic: str, payload: bytes, payload_bytes_max: int, 
     if as_json:
         for row in rows:
             text = json.dumps(row, ensure_ascii=False)
-            # JSON itself escapes ASCII's control characters only.
+            # JSON escapes only the ASCII control characters.
             print(text if text.isprintable() else json.dumps(json.loads(text)))
         return 0
     if not rows:
-        why = "it passes over this topic" if mapping.rule_for(topic) is None else "nothing in the message is mapped"
-        print(f"mapping {mapping.name}: no rows, {why}")
+        reason = "it ignores this topic" if mapping.rule_for(topic) is None else "nothing in the message is mapped"
+        print(f"mapping {mapping.name}: no rows, {reason}")
         return 0
-    print(f"mapping {mapping.name}: {len(rows)} row{'s' * (len(rows) > 1)} of stream {mapping.stream}")
+    print(f"mapping {mapping.name}: {count_of(len(rows), 'row')} of stream {mapping.stream}")
     _table(
         [
             {
@@ -201,8 +203,8 @@ def _show(mapping: Mapping, topic: str, payload: bytes, payload_bytes_max: int, 
             for row in rows
         ]
     )
-    for why in items[0].left_out:
-        print(f"left out: {escaped(why)}")
+    for reason in items[0].left_out:
+        print(f"left out: {escaped(reason)}")
     if any(item.time_received for item in items):
         print("ts is the time of receipt: the message has no time that can be read")
     return 0
@@ -211,21 +213,24 @@ def _show(mapping: Mapping, topic: str, payload: bytes, payload_bytes_max: int, 
 def _rows(mapping: Mapping, item: Item) -> list[dict[str, object]]:
     common: dict[str, object] = {"stream": mapping.stream, "device": item.device, "ts": _iso(item.time_us)}
     if mapping.stream == READINGS:
-        found = [{**common, "name": name, "value": value} for name, value in item.readings.items()]
+        numeric_rows = [{**common, "name": name, "value": value} for name, value in item.readings.items()]
         texts = {**common, "stream": READINGS_TEXT}
-        return found + [{**texts, "name": name, "value": value} for name, value in item.texts.items()]
+        return numeric_rows + [{**texts, "name": name, "value": value} for name, value in item.texts.items()]
     columns = mapping.rules[0].columns
     cells = zip(columns, item.row, strict=True)
     return [
         {
             **common,
-            **{c.name: _iso(v) if c.type == "timestamp" and isinstance(v, int) else v for c, v in cells},
+            **{
+                column.name: _iso(cell) if column.type == "timestamp" and isinstance(cell, int) else cell
+                for column, cell in cells
+            },
         }
     ]
 
 
 def _iso(time_us: int) -> str:
-    # Not fromtimestamp(time_us / 1e6), which rounds microseconds away.
+    # fromtimestamp(time_us / 1e6) would lose microseconds to rounding.
     return (dt.datetime(1970, 1, 1, tzinfo=dt.UTC) + dt.timedelta(microseconds=time_us)).isoformat()
 
 
@@ -235,9 +240,11 @@ def _table(rows: list[dict[str, str]]) -> None:
 
 
 def _presets(_arguments: argparse.Namespace) -> int:
-    print("ready mappings (preset = ...):")
-    presets = [(name, f"topic {one.topic}", f"device {one.device}", one.help) for name, one in PRESETS.items()]
+    print("preset mappings (preset = ...):")
+    presets = [
+        (name, f"topic {preset.topic}", f"device {preset.device}", preset.help) for name, preset in PRESETS.items()
+    ]
     print(indent("\n".join(aligned(presets)), "  "))
     print("\nkeys of a [[mappings]] table:")
-    print(indent("\n".join(aligned([(name, *told) for name, told in KEYS.items()])), "  "))
+    print(indent("\n".join(aligned([(name, *description) for name, description in KEYS.items()])), "  "))
     return 0

@@ -1,4 +1,4 @@
-"""`edgewater jobs rerun FILE.py`: what its steps with a memory give for the past, by the file as it is now."""
+"""The command `edgewater jobs rerun FILE.py`, which backfills a job's stateful steps with the file's current code."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ _BAR_CHARACTERS = 30
 
 
 def add_rerun(commands: Any, directory: str) -> None:
-    """Add the command."""
+    """Add `rerun` to `edgewater jobs`. `directory` is the default of `--dir`."""
     rerun = commands.add_parser(
         "rerun",
-        help="compute the past anew with a changed job",
+        help="backfill: reprocess past rows with a changed job",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        description="Run the job's steps with a memory over all rows that the lake has, and put what they give in "
-        "the place of what they gave before. Tables that are queries need none of that.",
+        description="Run the job's stateful steps over all rows in the lake, and replace their previous results. "
+        "Tables that are defined by SQL queries need no backfill.",
         epilog="examples:\n  edgewater jobs rerun hot.py --diff\n  edgewater jobs rerun hot.py --from 2026-01-01\n",
     )
     rerun.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
@@ -39,7 +39,7 @@ def add_rerun(commands: Any, directory: str) -> None:
         metavar="DIR",
         help=f"the lake, or the directory of `edgewater up` that has it (default: {directory})",
     )
-    rerun.add_argument("--from", dest="since", metavar="TIME", help="leave results of rows before that as they are")
+    rerun.add_argument("--from", dest="since", metavar="TIME", help="keep the results of rows before this time")
     rerun.add_argument("--diff", action="store_true", help="show what would change, and change nothing")
     rerun.set_defaults(run=_rerun)
 
@@ -53,31 +53,31 @@ def _rerun(arguments: argparse.Namespace) -> int:
     job = load_job(arguments.file)
     if not job.keyed:
         raise StopError(
-            f"job {job.name} has no step with key=: tables that are queries hold the past already, and other steps do "
-            "not run over it"
+            f"job {job.name} has no step with key=: SQL tables already include past rows, and stateless steps "
+            "cannot be backfilled"
         )
     since = parsed_since(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
-    notes = arguments.dir / f"rerun-{job.name}.notes"
+    journal = arguments.dir / f"rerun-{job.name}.notes"
     with open_commits(arguments.dir) as lake:
         snapshot = lake.snapshot()
         total = sum(snapshot.rows(step.stream.lower()) for step in job.keyed if step.stream.lower() in snapshot.tables)
-        past = Past(lake, job, hashlib.sha256(arguments.file.read_bytes()).hexdigest(), notes, since)
-        if past.rows:
-            print(f"going on after {past.rows:,} rows")
-        past.compute(_Bar(total, past.rows))
+        backfill = Past(lake, job, hashlib.sha256(arguments.file.read_bytes()).hexdigest(), journal, since)
+        if backfill.rows:
+            print(f"resuming after {_format_row_count(backfill.rows)}")
+        backfill.compute(_Bar(total, backfill.rows))
         if sys.stderr.isatty():
             print("\r\x1b[K", end="", file=sys.stderr)
-        if past.failures:
-            print(f"{len(past.failures):,} rows have no result; the last: {escaped(past.failures[-1])}")
-        print("\n".join(line for change in past.tables() for line in _differences(*change)) or "nothing changes")
+        if backfill.failures:
+            print(f"{_format_row_count(len(backfill.failures))} failed; last error: {escaped(backfill.failures[-1])}")
+        print("\n".join(line for change in backfill.tables() for line in _differences(*change)) or "nothing changes")
         if not arguments.diff:
-            print(f"replaced in transaction {past.replace()}")
-    notes.unlink()
+            print(f"replaced in transaction {backfill.replace()}")
+    journal.unlink()
     return 0
 
 
 class _Bar:
-    """Shows on a terminal how far it is."""
+    """Draws a progress bar on standard error, if that is a terminal."""
 
     def __init__(self, total: int, before: int) -> None:
         self._total = total
@@ -94,17 +94,21 @@ class _Bar:
 
 def _differences(table: str, old: Any, new: Any) -> Iterator[str]:
     before, after = _texts(old), _texts(new)
-    gone, come = before - after, after - before
-    if gone or come:
-        yield f"{table}: {gone.total():,} rows go, {come.total():,} come"
-    for sign, rows in (("-", gone), ("+", come)):
+    removed, added = before - after, after - before
+    if removed or added:
+        yield f"{table}: {_format_row_count(removed.total())} removed, {added.total():,} added"
+    for sign, rows in (("-", removed), ("+", added)):
         yield from (f"  {sign} {escaped(row)}" for row in sorted(rows.elements())[:_SHOWN_MAX])
         if rows.total() > _SHOWN_MAX:
             yield f"  {sign} and {rows.total() - _SHOWN_MAX:,} more"
 
 
+def _format_row_count(count: int) -> str:
+    return f"{count:,} row{'s' * (count != 1)}"
+
+
 def _texts(rows: Any) -> Counter[str]:
-    """Rows as text, by which results are compared: columns by name, without those that are null."""
+    """Count the rows by their text form, which is used to compare results: sorted columns, without nulls."""
     return Counter(
         ", ".join(f"{name} {value}" for name, value in sorted(row.items()) if value is not None)
         for batch in rows.to_batches()

@@ -1,4 +1,4 @@
-"""Sub-commands of `edgewater` that run the stream side; what they run is imported only when it runs."""
+"""Register `edgewater bridge` and `edgewater worker`. The services are imported only when they are run."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ __all__ = ["add_bridge_commands", "add_worker_commands"]
 
 
 def add_bridge_commands(parser: argparse.ArgumentParser) -> None:
-    """`edgewater bridge ...`."""
+    """Add the subcommands of `edgewater bridge`."""
     from stream_jobs.cli.bridge import add_options_to
 
     commands = parser.add_subparsers(dest="bridge_command", metavar="COMMAND", required=True)
     run = commands.add_parser(
         "run",
-        help="run one bridge: batches from MQTT into the log",
-        description="Run one bridge in the foreground until SIGTERM or Ctrl-C: it carries what devices send over MQTT "
-        "into the log, and tells them what is durable.",
+        help="run a bridge, which forwards batches from MQTT to the log",
+        description="Run one bridge in the foreground until SIGTERM or Ctrl-C. It forwards the devices' batches from "
+        "MQTT to the log, and acknowledges them once they are durable.",
         epilog="examples:\n  edgewater bridge run --mqtt mqtt://127.0.0.1:1883 --bootstrap-servers 127.0.0.1:9092\n"
         "  edgewater bridge run --name bridge-2 --shards 128-255 --config edgewater.toml\n",
     )
@@ -24,14 +24,14 @@ def add_bridge_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def add_worker_commands(parser: argparse.ArgumentParser) -> None:
-    """`edgewater worker ...`."""
+    """Add the subcommands of `edgewater worker`."""
     from stream_jobs.cli.worker import add_options_to
 
     commands = parser.add_subparsers(dest="worker_command", metavar="COMMAND", required=True)
     run = commands.add_parser(
         "run",
-        help="run one worker: batches from the log into the lake",
-        description="Run one worker in the foreground until SIGTERM or Ctrl-C: it writes what is in the log to the "
+        help="run a worker, which writes batches from the log to the lake",
+        description="Run one worker in the foreground until SIGTERM or Ctrl-C. It writes the log's batches to the "
         "tables of the lake.",
         epilog="examples:\n  edgewater worker run --bootstrap-servers 127.0.0.1:9092 --lake lake\n"
         "  edgewater worker run --name worker-2 --config edgewater.toml\n",

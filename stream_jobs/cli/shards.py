@@ -1,8 +1,12 @@
-"""`edgewater shards status|add-partitions|move|balance|finish`: what to move is written here, bridges move it.
+"""The commands `edgewater shards status|add-partitions|move|balance|finish`.
 
-**Delivery**: a change is one record, the next shard table; of two people who write the same number one is told that the
-other's counts. Killed at any moment the log has the old table or the new one. `add-partitions` adds partitions before
-the table that names them, and may be repeated. **Bounds**: PARTITIONS_MAX partitions; waiting ends after `--timeout-s`.
+The commands write a new shard table, and the bridges then move the shards.
+
+Guarantees: a change is a single record, so after a crash the log has either the old table or the new one. If two users
+write the same table number, one of them gets an error. `add-partitions` creates the partitions before it writes the
+table that uses them, and is safe to repeat.
+
+Limits: the log has at most PARTITIONS_MAX partitions. Waiting for the bridges stops after `--timeout-s`.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ from edgewater.errors import LimitError, RetryError, SettingsError, StopError, q
 from edgewater.protocol.shard_tables import PARTITIONS_MAX, Table, following, spread
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.text.escaping import escaped_lines
+from edgewater.text.plurals import count_of
 from edgewater.text.tables import aligned
 from stream_jobs.bridge.settings import parse_shards
 from stream_jobs.bridge.shards.rebalance_plan import RATIO_MAX, balanced, ratio
@@ -35,14 +40,14 @@ _TIMEOUT_S = 300.0
 
 
 def add_shards_commands(parser: argparse.ArgumentParser) -> None:
-    """`edgewater shards ...`."""
+    """Add the subcommands of `edgewater shards`."""
     commands = parser.add_subparsers(dest="shards_command", metavar="COMMAND", required=True)
     _command(
         commands,
         "status",
         _status,
-        "which partition has which shards, and how much each writes",
-        "Show the current shard table, what still moves, and each partition's load, sampled from its last records.",
+        "show each partition's shards and load",
+        "Show the current shard table, pending moves, and each partition's load, sampled from its last records.",
         "edgewater shards status",
     )
     add = _command(
@@ -50,11 +55,11 @@ def add_shards_commands(parser: argparse.ArgumentParser) -> None:
         "add-partitions",
         _add_partitions,
         "give the log more partitions",
-        "Give the log N partitions in all. The ring gives the new ones their part of the shards, about (N - n)/N; "
-        "no other shard moves. Partitions are never taken away.",
+        "Grow the log from n to N partitions. Consistent hashing moves about (N - n)/N of the shards to the new "
+        "partitions, and no other shard moves. Partitions cannot be removed.",
         "edgewater shards add-partitions 6 --dry-run\n  edgewater shards add-partitions 6",
     )
-    add.add_argument("partitions", type=int, metavar="N", help=f"partitions in all, at most {PARTITIONS_MAX}")
+    add.add_argument("partitions", type=int, metavar="N", help=f"total number of partitions, at most {PARTITIONS_MAX}")
     move = _command(
         commands,
         "move",
@@ -69,38 +74,40 @@ def add_shards_commands(parser: argparse.ArgumentParser) -> None:
         commands,
         "balance",
         _balance,
-        "even the partitions' loads out",
-        "Move as few shards as bring the heaviest partition below its bound, by the loads that the log shows now.",
+        "balance the load across partitions",
+        "Move as few shards as needed to bring the busiest partition below --ratio-max, based on the current load.",
         "edgewater shards balance --dry-run\n  edgewater shards balance --weights 1,1,2,2",
     )
     balance.add_argument(
-        "--weights", default="", metavar="W,W,...", help="share of each partition, from 0 on (default: equal)"
+        "--weights", default="", metavar="W,W,...", help="weight of each partition, in order (default: equal)"
     )
     balance.add_argument(
         "--ratio-max",
         type=float,
         default=RATIO_MAX,
         metavar="R",
-        help=f"the heaviest partition's load over its share, at most (default: {RATIO_MAX})",
+        help=f"maximum ratio of a partition's load to its fair share (default: {RATIO_MAX})",
     )
     _command(
         commands,
         "finish",
         _finish,
-        "move what no running bridge moves",
-        "Write the markers of every shard that is not yet where the table wants it. Bridges do it for the shards that "
-        "they serve; this is for shards that none serves now.",
+        "complete the moves that no running bridge handles",
+        "Write the move markers for every shard that is not yet in its assigned partition. Bridges do this for the "
+        "shards that they serve. Use this command for shards that no bridge currently serves.",
         "edgewater shards finish",
     )
-    for each in (add, move, balance):
-        each.add_argument("--dry-run", action="store_true", help="show what would move, and write nothing")
-        each.add_argument("--no-wait", action="store_true", help="do not wait until the bridges have moved the shards")
-        each.add_argument(
+    for command in (add, move, balance):
+        command.add_argument("--dry-run", action="store_true", help="show what would move, and write nothing")
+        command.add_argument(
+            "--no-wait", action="store_true", help="do not wait until the bridges have moved the shards"
+        )
+        command.add_argument(
             "--timeout-s",
             type=float,
             default=_TIMEOUT_S,
             metavar="S",
-            help=f"wait at most that long (default: {_TIMEOUT_S:g})",
+            help=f"maximum time to wait (default: {_TIMEOUT_S:g})",
         )
 
 
@@ -124,21 +131,21 @@ def _command(
     return parser
 
 
-# The log
+# Connecting to the log
 
 
 @contextmanager
 def _connected(arguments: argparse.Namespace) -> Iterator[tuple[LogClient, Observed]]:
-    """A connection, and the log's shards as they are."""
+    """Yield a log client and the current placement of the shards."""
     from stream_jobs.bridge.shards.current_placement import Observed
     from stream_jobs.kafka_client import LogClient
 
     servers = servers_of(arguments.bootstrap_servers, arguments.dir)
     client = LogClient(servers, client_id="edgewater-shards", identity=arguments.identity)
     try:
-        observed = Observed(client)
-        observed.look()
-        yield client, observed
+        placement = Observed(client)
+        placement.look()
+        yield client, placement
     finally:
         client.close()
 
@@ -158,15 +165,15 @@ def _producing(arguments: argparse.Namespace) -> Iterator[LogProducer]:
 def _loads(client: LogClient) -> dict[int, float]:
     from stream_jobs.bridge.shards.load_sampling import rates, sampled
 
-    found = (sampled(client, partition) for partition in range(client.partition_count(LOG_BATCHES)))
-    return rates([sample for sample in found if sample is not None])
+    samples = (sampled(client, partition) for partition in range(client.partition_count(LOG_BATCHES)))
+    return rates([sample for sample in samples if sample is not None])
 
 
-# What people see
+# Showing shards
 
 
 def shown_shards(shards: Sequence[int]) -> str:
-    """`0-3,7` of [0, 1, 2, 3, 7]; `-` of none."""
+    """Format shards as ranges: `0-3,7` for [0, 1, 2, 3, 7], and `-` for none."""
     parts: list[str] = []
     first = last = -1
     for shard in [*sorted(shards), limits.SHARDS + 1]:
@@ -178,131 +185,140 @@ def shown_shards(shards: Sequence[int]) -> str:
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    with _connected(arguments) as (client, observed):
-        table, pending, loads = observed.table, observed.pending(), _loads(client)
-        count = len(observed.dedups)
-    print(f"shard table {table.number}, {count} partitions, {len(pending)} shards to be moved: {shown_shards(pending)}")
+    with _connected(arguments) as (client, placement):
+        table = placement.table
+        pending = placement.pending()
+        loads = _loads(client)
+        count = len(placement.dedups)
+    print(
+        f"shard table {table.number}, {count_of(count, 'partition')}, "
+        f"{count_of(len(pending), 'shard')} to be moved: {shown_shards(pending)}"
+    )
     rows = [("PARTITION", "SHARDS", "BYTES/S", "WHICH")]
     for partition in range(count):
-        own = [shard for shard in range(limits.SHARDS) if table.partitions[shard] == partition]
-        load = sum(loads.get(shard, 0.0) for shard in own)
-        rows.append((str(partition), str(len(own)), f"{load:.0f}", shown_shards(own)))
+        shards = [shard for shard in range(limits.SHARDS) if table.partitions[shard] == partition]
+        load = sum(loads.get(shard, 0.0) for shard in shards)
+        rows.append((str(partition), str(len(shards)), f"{load:.0f}", shown_shards(shards)))
     print("\n".join(aligned(rows, (True, True, True))))
     print(f"the heaviest partition has {ratio(table.partitions, loads, [1.0] * count):.2f} times the mean load")
     return 0
 
 
-# What people change
+# Changing the shard table
 
 
 def _add_partitions(arguments: argparse.Namespace) -> int:
-    wanted = arguments.partitions
-    if wanted > PARTITIONS_MAX:
-        raise LimitError("partitions", wanted, PARTITIONS_MAX, "run a second deployment beside this one")
-    with _connected(arguments) as (client, observed):
-        count, known = len(observed.dedups), max(observed.table.partitions) + 1
-        if wanted < count:
-            raise StopError(f"the log has {count} partitions, more than {wanted}; partitions are never taken away")
-        # Whoever was killed after adding them left partitions that no table names.
-        table = spread(observed.table, wanted, min(known, count))
-        if not arguments.dry_run and wanted > count:
-            client.add_partitions(wanted)
-        return _write(arguments, client, observed, table)
+    requested = arguments.partitions
+    if requested > PARTITIONS_MAX:
+        raise LimitError("partitions", requested, PARTITIONS_MAX, "run a second deployment beside this one")
+    with _connected(arguments) as (client, placement):
+        count = len(placement.dedups)
+        in_table = max(placement.table.partitions) + 1
+        if requested < count:
+            raise StopError(f"the log has {count} partitions, more than {requested}; partitions cannot be removed")
+        # An interrupted run may have created partitions that no shard table uses yet.
+        table = spread(placement.table, requested, min(in_table, count))
+        if not arguments.dry_run and requested > count:
+            client.add_partitions(requested)
+        return _write(arguments, client, placement, table)
 
 
 def _move(arguments: argparse.Namespace) -> int:
     shards = parse_shards(arguments.shards)
-    with _connected(arguments) as (client, observed):
-        count = len(observed.dedups)
+    with _connected(arguments) as (client, placement):
+        count = len(placement.dedups)
         if not 0 <= arguments.to < count:
             raise StopError(
                 f"there is no partition {arguments.to}; there are 0 to {count - 1}, `edgewater shards add-partitions` "
                 "makes more"
             )
-        now = observed.table.partitions
+        current = placement.table.partitions
         table = following(
-            observed.table, [arguments.to if shard in shards else now[shard] for shard in range(len(now))]
+            placement.table, [arguments.to if shard in shards else current[shard] for shard in range(len(current))]
         )
-        return _write(arguments, client, observed, table)
+        return _write(arguments, client, placement, table)
 
 
 def _balance(arguments: argparse.Namespace) -> int:
-    with _connected(arguments) as (client, observed):
-        weights = _weights(arguments.weights, len(observed.dedups))
+    with _connected(arguments) as (client, placement):
+        weights = _weights(arguments.weights, len(placement.dedups))
         loads = _loads(client)
         if not loads:
             raise StopError(
                 "the log has no batches yet, so there is no load to even out; `edgewater shards move` moves any"
             )
-        plan = balanced(observed.table.partitions, loads, weights, arguments.ratio_max)
+        plan = balanced(placement.table.partitions, loads, weights, arguments.ratio_max)
         print(f"heaviest partition over its share: {plan.ratio_before:.2f} now, {plan.ratio_after:.2f} then")
-        return _write(arguments, client, observed, following(observed.table, plan.partitions))
+        return _write(arguments, client, placement, following(placement.table, plan.partitions))
 
 
 def _weights(text: str, count: int) -> list[float]:
     if not text:
         return [1.0] * count
     try:
-        found = [float(part) for part in text.split(",")]
+        weights = [float(part) for part in text.split(",")]
     except ValueError:
         raise SettingsError(f"--weights is {quoted(text)}; write one number for each partition: 1,1,2") from None
-    if len(found) != count:
-        raise SettingsError(f"--weights has {len(found)} numbers, the log has {count} partitions; write one for each")
-    return found
+    if len(weights) != count:
+        raise SettingsError(f"--weights has {len(weights)} numbers, the log has {count} partitions; write one for each")
+    return weights
 
 
-def _write(arguments: argparse.Namespace, client: LogClient, observed: Observed, table: Table) -> int:
-    """Show what the table moves, write it, and wait for the bridges."""
+def _write(arguments: argparse.Namespace, client: LogClient, placement: Observed, table: Table) -> int:
+    """Print the moves that `table` requires. Unless this is a dry run, write it and wait for the bridges."""
     from stream_jobs.bridge.shard_moves import missing
 
-    before = observed.table.partitions
+    before = placement.table.partitions
     moved = [shard for shard in range(limits.SHARDS) if before[shard] != table.partitions[shard]]
     if not moved:
-        print(f"nothing to move; shard table {observed.table.number} stays")
+        print(f"nothing to move; shard table {placement.table.number} stays")
         return 0
     print(f"{len(moved)} of {limits.SHARDS} shards move ({100 * len(moved) / limits.SHARDS:.1f} %):")
     for pair in sorted({(before[shard], table.partitions[shard]) for shard in moved}):
-        which = [shard for shard in moved if (before[shard], table.partitions[shard]) == pair]
-        print(f"  partition {pair[0]} -> {pair[1]}: {shown_shards(which)}")
+        shards = [shard for shard in moved if (before[shard], table.partitions[shard]) == pair]
+        print(f"  partition {pair[0]} -> {pair[1]}: {shown_shards(shards)}")
     if arguments.dry_run:
         return 0
-    if missing(observed.tables, observed.dedups) != []:
+    if missing(placement.tables, placement.dedups) != []:
         raise StopError(
-            f"markers of tables after {observed.table.number} are in the log, so its shard tables were truncated; "
-            "start a bridge (`edgewater bridge run`), which writes the missing ones again, and look at the shards then"
+            f"markers of tables after {placement.table.number} are in the log, so its shard tables were truncated; "
+            "start a bridge (`edgewater bridge run`), which writes the missing ones again, then check the shards"
         )
     with _producing(arguments) as producer:
         if not client.write_table(table, producer):
-            raise StopError(f"somebody else wrote shard table {table.number} just now; look at it and decide again")
+            raise StopError(f"somebody else wrote shard table {table.number} just now; review it and try again")
     print(f"shard table {table.number} is written", flush=True)
-    return 0 if arguments.no_wait else _wait(observed, arguments.timeout_s)
+    return 0 if arguments.no_wait else _wait(placement, arguments.timeout_s)
 
 
-def _wait(observed: Observed, timeout_s: float) -> int:
-    until_s = time.monotonic() + timeout_s
+def _wait(placement: Observed, timeout_s: float) -> int:
+    deadline_s = time.monotonic() + timeout_s
     last = -1
     while True:
         try:
-            observed.look()
-            left = len(observed.pending())
+            placement.look()
+            remaining = len(placement.pending())
         except RetryError as error:
             print(f"edgewater: {escaped_lines(str(error))}", file=sys.stderr)
         else:
-            if left != last:
-                print(f"{left} shards are still to be moved" if left else "every shard is where it belongs", flush=True)
-            last = left
+            if remaining != last:
+                progress = f"{count_of(remaining, 'shard')} still to be moved"
+                print(progress if remaining else "every shard is where it belongs", flush=True)
+            last = remaining
         if not last:
             return 0
-        if time.monotonic() > until_s:
+        if time.monotonic() > deadline_s:
             raise StopError(
-                f"{last} shards are not moved after {timeout_s:g} s; bridges move the shards that they serve: see that "
-                "one runs for them, or use `edgewater shards finish`"
+                f"{last} shards are not moved after {timeout_s:g} s; bridges move the shards that they serve: check "
+                "that one runs for them, or use `edgewater shards finish`"
             )
         time.sleep(_POLL_S)
 
 
 def _finish(arguments: argparse.Namespace) -> int:
-    with _connected(arguments) as (_, observed), _producing(arguments) as producer:
-        observed.finish(producer, lambda left: print(f"{left} shards are still to be moved", flush=True))
+    with _connected(arguments) as (_, placement), _producing(arguments) as producer:
+        placement.finish(
+            producer, lambda remaining: print(f"{count_of(remaining, 'shard')} still to be moved", flush=True)
+        )
     print("every shard is where it belongs")
     return 0

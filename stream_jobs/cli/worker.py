@@ -1,7 +1,7 @@
-"""`edgewater worker run`: options, signals, exit status.
+"""The command `edgewater worker run`.
 
-**Delivery**: exit status 0 after SIGTERM or SIGINT, 1 where the process must be started again or a person has to act
-(the last line says what), 70 for a fault of Edgewater, which is to be reported.
+The exit status is 0 after SIGTERM or SIGINT. It is 1 if the process must be restarted or an operator must intervene,
+and the last line says which. It is 70 for a bug in Edgewater, which should be reported.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 __all__ = ["add_options_to", "run", "run_settings"]
 
 _NEEDED = ("faust", "deltalake", "pyarrow")
-"""Looked for at once: they are imported only when the log has its topics."""
+"""These are checked at startup, because they are not imported until the log has its topics."""
 
 
 def add_options_to(parser: argparse.ArgumentParser) -> None:
-    """Options of `edgewater worker run`."""
+    """Add the options of `edgewater worker run`."""
     parser.add_argument(
         "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [worker]"
     )
@@ -42,7 +42,7 @@ def add_options_to(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Run one worker until it is told to end."""
+    """Run one worker until it receives a signal."""
     debug = getattr(arguments, "debug", False)
     return run_settings(
         lambda: load(WorkerSettings, "worker", file=arguments.config, flags=flags_from(arguments, WorkerSettings)),
@@ -57,9 +57,11 @@ def run_settings(
     begins: Callable[[Job, WorkerSettings], None] = lambda *_: None,
     stays: bool = True,
 ) -> int:
-    """Run a worker with what `settings()` gives until it is told to end; ends the process. `begins` is told when the
-    job is loaded; `stays` as `run_worker` has it."""
-    # Does nothing where `edgewater` has set it up.
+    """Run a worker with the result of `settings()`, then exit the process.
+
+    See `run_worker()` for `begins` and `stays`.
+    """
+    # This has no effect if the `edgewater` command has already set up logging.
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
     quieten()
     for name in _NEEDED:
@@ -75,7 +77,7 @@ def run_settings(
             raise
         print(f"edgewater: {escaped_lines(str(error))}", file=sys.stderr)
         status = EXIT_FAILED
-    # Faust's threads may still wait for a log that is gone; everything that counts is decided in the lake.
+    # Exit without joining Faust's threads, which may be blocked on an unavailable log. The lake has all durable state.
     tracing.close()
     logging.shutdown()
     sys.stdout.flush()

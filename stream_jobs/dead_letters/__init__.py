@@ -1,3 +1,4 @@
-"""Dead letters replayed: `redecoding` makes rows of them, `replaying` writes those; the command is in
-`stream_jobs/cli/dead_letters.py`.
+"""Replay dead letters. `decode` converts them to rows, and `replay` commits those rows.
+
+The command is in `stream_jobs/cli/dead_letters.py`.
 """

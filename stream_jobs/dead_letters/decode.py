@@ -1,11 +1,12 @@
-"""What a dead letter becomes today: with the job, the mapping, or the version of Edgewater that was fixed since.
+"""Convert dead letters to rows, using the current jobs, mappings and version of Edgewater.
 
-A batch of an agent goes through what did not take it: the step that failed, or, where nobody could read it, every job
-that is given. A message of a third-party device goes through its mapping, and its rows through every job; their epoch
-says when and where the log had the message.
+An agent's batch goes through the step that failed for it. If no job could read the batch, it goes through all the given
+jobs. A third-party device's message goes through its mapping, and the resulting rows go through all the jobs. The epoch
+of those rows is derived from the message's time and position in the log.
 
-**Delivery**: pure but for the jobs' own steps; the same letter gives the same rows. **Bounds**: one letter at a time,
-within the wire format's limits.
+Guarantees: the same dead letter always gives the same rows, provided that the jobs' steps are deterministic.
+
+Limits: one dead letter is decoded at a time, within the limits of the wire format.
 """
 
 from __future__ import annotations
@@ -33,15 +34,15 @@ from stream_jobs.worker.step import Phases, run_deduplicated
 __all__ = ["Letter", "Replay", "Written"]
 
 Written = Callable[[str, Header], bool]
-"""(table, header) -> whether the table has rows of that batch."""
+"""A function that takes a table name and a batch's header, and returns True if the table has rows of that batch."""
 
 _BATCH_ROWS = 5000
 _MAPPING = re.compile(r"mapping (\S+): ")
-"""How `MappingService` begins a reason."""
+"""Matches the prefix that the mapping service gives to the reasons of its dead letters."""
 
 
 class Letter(NamedTuple):
-    """A row of `dead_letters`. `partition` and `offset` are None for what a device put aside itself."""
+    """A row of `dead_letters`. `partition` and `offset` are None if the device itself rejected the input."""
 
     payload: bytes
     reason: str
@@ -53,13 +54,16 @@ class Letter(NamedTuple):
 
 
 class Replay:
-    """Dead letters, one after the other, into the tables of one transaction: `appends`."""
+    """Converts dead letters one by one, and collects the rows for one transaction in `appends`."""
 
     def __init__(
         self, jobs: Sequence[Job], mappings: Sequence[Mapping], payload_bytes_max: int, check: Check, written: Written
     ) -> None:
-        """`jobs` has the default job, and others whose letters or rows are wanted. `check` and `written` ask the lake;
-        `payload_bytes_max` is the mapping's."""
+        """Create a converter.
+
+        `jobs` has the default job, and any other jobs whose dead letters or rows are to be processed. `check` and
+        `written` query the lake. `payload_bytes_max` is the mapping service's setting.
+        """
         self.appends = Appends()
         self._jobs = {job.name: job for job in jobs}
         self._mappings = mappings
@@ -69,57 +73,63 @@ class Replay:
         self._taken: set[tuple[str, int, int]] = set()
 
     def add(self, letter: Letter) -> int:
-        """Append what `letter` becomes; how many rows of its sender that are, 0 when the lake has them already.
+        """Convert `letter` and append its rows. Return the number of input rows, or 0 if the lake already has them.
 
-        RejectError: nothing is appended, and why.
+        Raise RejectError, and append nothing, if the dead letter still cannot be processed.
         """
-        appends, taken, rows = Appends(), set(), 0
+        appends = Appends()
+        added = set()
+        rows = 0
         for record in self._records(letter):
             try:
                 header, body = decode_header(record.value)
             except DecodeError as error:
-                raise RejectError(f"nobody can read it: {error}") from None
+                raise RejectError(f"it cannot be decoded: {error}") from None
             if header.kind is not Kind.BATCH:
-                raise RejectError("it has no rows: it says which will never come, and the table skipped has that")
-            failed = self._job_that_failed(letter, header)
-            if failed is None and letter.topic == LOG_BATCHES:
-                # An old copy of a spool sends again what may have been written before its epoch was forgotten.
-                place = header.device, header.epoch, header.seq_last
-                if place in self._taken or self._written(header.stream.lower(), header):
+                raise RejectError("it is a gap record, which has no rows; the gap is in the table skipped")
+            failed_job = self._job_that_failed(letter, header)
+            if failed_job is None and letter.topic == LOG_BATCHES:
+                # An old copy of a spool can resend batches that were written before their epoch was forgotten.
+                batch_id = header.device, header.epoch, header.seq_last
+                if batch_id in self._taken or self._written(header.stream.lower(), header):
                     continue
-                taken.add(place)
+                added.add(batch_id)
             accepted = Accepted(record, header, body, Verdict(Outcome.ACCEPTED, header.seq_first, header.seq_last))
-            for job in self._jobs.values() if failed is None else [failed]:
+            for job in self._jobs.values() if failed_job is None else [failed_job]:
                 result = run_deduplicated(job, Deduplicated([accepted]), Phases(), Appends(self._check))
                 if result.dead_letters:
                     raise RejectError(result.appends[DEAD_LETTERS]["reason"][-1].as_py())
                 appends.add(result.appends)
             rows += header.rows
         self.appends.add({table: joined(parts) for table, parts in appends.tables.items()})
-        self._taken |= taken
+        self._taken |= added
         return rows
 
     def _job_that_failed(self, letter: Letter, header: Header) -> Job | None:
-        """The job that put the batch aside, with the step that failed alone; None: no job has had it. RejectError."""
+        """Return the job that rejected the batch, reduced to the failed step, or None if no job has processed it.
+
+        Raise RejectError if that job was not given or no longer has the step.
+        """
         if letter.job is None:
             return None
-        job, step = self._jobs.get(letter.job), failed_step(letter.reason)
+        job = self._jobs.get(letter.job)
+        step = failed_step(letter.reason)
         if job is None:
-            raise RejectError(f"job {letter.job} put it aside; name its file with --jobs")
+            raise RejectError(f"job {letter.job} rejected it; name its file with --jobs")
         if step:
             job = job.only(step)
             if job is None:
-                raise RejectError(f"step {step} of job {letter.job} put it aside, and the job has no such step now")
+                raise RejectError(f"step {step} of job {letter.job} rejected it, and the job has no such step now")
         elif job.is_default and header.stream in KNOWN_STREAMS:
-            # What every job knows is refused once, for all.
+            # The default job rejects an invalid batch of a built-in stream on behalf of all jobs.
             return None
         return job
 
     def _records(self, letter: Letter) -> Iterator[Record]:
-        """What the log would have had of it. RejectError."""
+        """Yield the records that the log would have had for this dead letter. Raise RejectError if there are none."""
         if letter.partition is None or letter.offset is None:
             raise RejectError(
-                f"its device put it aside itself, from {quoted(letter.topic)}; put the corrected row into a file "
+                f"the device itself rejected it, from {quoted(letter.topic)}; put the corrected row into a file "
                 "of its own, and give that to `edgewater agent replay`"
             )
         values = [letter.payload] if letter.topic == LOG_BATCHES else self._mapped(letter)
@@ -127,16 +137,18 @@ class Replay:
             yield Record(letter.partition, letter.offset, letter.received_at_us // 1000, value)
 
     def _mapped(self, letter: Letter) -> Iterator[bytes]:
-        """The batches that a message of a third-party device becomes, one or more for each device in it.
-        RejectError."""
-        name = _MAPPING.match(letter.reason)
-        if name is None:
+        """Yield the encoded batches for a third-party message, at least one for each device in it.
+
+        Raise RejectError if the mapping is unavailable or still produces no rows.
+        """
+        match = _MAPPING.match(letter.reason)
+        if match is None:
             raise RejectError(
-                "a bridge refused it as it came over MQTT; an agent still has what it was not told to free"
+                "a bridge rejected it when it arrived over MQTT; an agent keeps its unacknowledged batches"
             )
-        mapping = next((mapping for mapping in self._mappings if mapping.name == name[1]), None)
+        mapping = next((mapping for mapping in self._mappings if mapping.name == match[1]), None)
         if mapping is None:
-            raise RejectError(f"mapping {name[1]} put it aside; name the file that has it with --config")
+            raise RejectError(f"mapping {match[1]} rejected it; name the file that has it with --config")
         try:
             items = Decoder(mapping, self._payload_bytes_max).decode(
                 letter.topic, letter.payload, letter.received_at_us
@@ -144,9 +156,9 @@ class Replay:
         except DecodeError as error:
             raise RejectError(f"mapping {mapping.name}: {error}") from None
         if not items:
-            raise RejectError(f"mapping {mapping.name} makes no rows of it now")
-        place = zlib.crc32(f"{letter.partition}/{letter.offset}".encode())
-        epoch = new_epoch(letter.received_at_us, place, 0)
+            raise RejectError(f"mapping {mapping.name} now produces no rows for it")
+        position_hash = zlib.crc32(f"{letter.partition}/{letter.offset}".encode())
+        epoch = new_epoch(letter.received_at_us, position_hash, 0)
         for seq, (device, rows) in enumerate(_batches(mapping, items), 1):
             yield encode_batch(
                 rows.body(),
@@ -160,13 +172,13 @@ class Replay:
 
 
 def _batches(mapping: Mapping, items: Iterable[Item]) -> Iterator[tuple[str, Rows]]:
-    found: dict[tuple[str, str], Rows] = {}
+    open_batches: dict[tuple[str, str], Rows] = {}
     for item in items:
         streams = [mapping.stream] if item.readings or item.row else []
         for stream in [*streams, READINGS_TEXT] if item.texts else streams:
             key = item.device, stream
-            rows = found.setdefault(key, Rows(mapping, stream))
+            rows = open_batches.setdefault(key, Rows(mapping, stream))
             if rows.add(item, _BATCH_ROWS):
-                yield item.device, found.pop(key)
-    for (device, _), rows in found.items():
+                yield item.device, open_batches.pop(key)
+    for (device, _), rows in open_batches.items():
         yield device, rows

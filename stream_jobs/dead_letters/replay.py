@@ -1,8 +1,10 @@
-"""Replays dead letters: their rows are written and the letters go, in one transaction of the lake.
+"""Replay dead letters: write their rows and delete them in the same transaction.
 
-**Delivery**: each once, also when two replay at once or one is killed: whoever removes a letter first has written its
-rows, the other finds it gone. What cannot be written stays as it is. **Bounds**: `LETTERS_MAX`, and about `BYTES_MAX`
-of payloads, in a transaction.
+Guarantees: each dead letter is replayed once, even if two replays run concurrently or one is killed. The replay that
+deletes a dead letter has also written its rows, and the other finds it gone. Dead letters that still fail are left
+unchanged.
+
+Limits: a transaction covers at most LETTERS_MAX dead letters and about BYTES_MAX of payloads.
 """
 
 from __future__ import annotations
@@ -30,21 +32,28 @@ LETTERS_MAX = 1000
 BYTES_MAX = 32 * MIB
 
 Begin = Callable[[Written], Replay]
-"""Makes the `Replay` of a transaction."""
+"""Creates the converter for one transaction."""
 _KEY = f"md5(concat_ws('/', {PLACE_IN_LOG}, coalesce(device, ''), coalesce(job, ''), reason))"
-"""Tells letters of one place apart, also when some of them have gone: their ids (#2, #3) move up then."""
+"""Distinguishes dead letters with the same location. Their ids cannot, because #2 and #3 shift when one is deleted."""
 
 
 class _Reader(Protocol):
-    """A snapshot, or a transaction that began with one."""
+    """A snapshot or a transaction."""
 
     def query(self, sql: str, parameters: Sequence[object] | None = None) -> Result: ...
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What became of letters: how many were written, or had been written before, or went while they were replayed; (id,
-    reason) of those that stay; and how many rows each table got."""
+    """The result of a replay.
+
+    Attributes:
+        written: The number of dead letters whose rows were written.
+        known: The number whose rows were already in the lake.
+        gone: The number that another process deleted during the replay.
+        left: The id and the reason of each one that still fails.
+        tables: The number of rows written to each table.
+    """
 
     written: int = 0
     known: int = 0
@@ -53,7 +62,7 @@ class Outcome:
     tables: Counter[str] = field(default_factory=Counter)
 
     def add(self, other: Outcome) -> None:
-        """Those of another transaction."""
+        """Add the outcome of another transaction."""
         self.written += other.written
         self.known += other.known
         self.gone += other.gone
@@ -61,47 +70,53 @@ class Outcome:
         self.tables += other.tables
 
 
-def replay(lake: Lake, letters: Sequence[Mapping[str, Any]], begin: Begin, *, dry_run: bool = False) -> Outcome:
-    """Write what `letters` (as `lake.dead_letters` lists them) become; with `dry_run` say only what would."""
+def replay(
+    lake: Lake, letters: Sequence[Mapping[str, Any]], create_converter: Begin, *, dry_run: bool = False
+) -> Outcome:
+    """Replay `letters`, as listed by `lake.dead_letters.search`. With `dry_run`, only compute the outcome."""
     total = Outcome()
-    for part in _parts(letters):
-        total.add(_become(lake, lake.snapshot(), part, begin)[0] if dry_run else _write(lake, part, begin))
+    for chunk in _parts(letters):
+        total.add(
+            _become(lake, lake.snapshot(), chunk, create_converter)[0]
+            if dry_run
+            else _write(lake, chunk, create_converter)
+        )
     return total
 
 
 def _parts(letters: Sequence[Mapping[str, Any]]) -> Iterator[list[Mapping[str, Any]]]:
-    part: list[Mapping[str, Any]] = []
+    chunk: list[Mapping[str, Any]] = []
     size = 0
     for letter in letters:
         payload_bytes = letter["payload_bytes"] or 0
-        if part and (len(part) == LETTERS_MAX or size + payload_bytes > BYTES_MAX):
-            yield part
-            part, size = [], 0
-        part.append(letter)
+        if chunk and (len(chunk) == LETTERS_MAX or size + payload_bytes > BYTES_MAX):
+            yield chunk
+            chunk, size = [], 0
+        chunk.append(letter)
         size += payload_bytes
-    if part:
-        yield part
+    if chunk:
+        yield chunk
 
 
-def _write(lake: Lake, letters: Sequence[Mapping[str, Any]], begin: Begin) -> Outcome:
+def _write(lake: Lake, letters: Sequence[Mapping[str, Any]], create_converter: Begin) -> Outcome:
     outcome = Outcome()
 
     def work(transaction: Transaction) -> None:
         nonlocal outcome
-        outcome, found, done = _become(lake, transaction, letters, begin)
-        for table, parts in found.appends.tables.items():
+        outcome, converter, keys = _become(lake, transaction, letters, create_converter)
+        for table, parts in converter.appends.tables.items():
             transaction.append(table, joined(parts))
-        if done:
-            transaction.delete(DEAD_LETTERS, f"list_contains(?, {_KEY})", [done])
+        if keys:
+            transaction.delete(DEAD_LETTERS, f"list_contains(?, {_KEY})", [keys])
 
     lake.transact(work)
     return outcome
 
 
 def _become(
-    lake: Lake, reader: _Reader, letters: Sequence[Mapping[str, Any]], begin: Begin
+    lake: Lake, reader: _Reader, letters: Sequence[Mapping[str, Any]], create_converter: Begin
 ) -> tuple[Outcome, Replay, list[str]]:
-    """What the letters become, and the keys of those that may go then."""
+    """Return the outcome, the converter that holds the rows, and the keys of the dead letters to delete."""
     tables = lake.snapshot().tables
 
     def written(table: str, header: Header) -> bool:
@@ -110,24 +125,26 @@ def _become(
         sql = f'SELECT 1 FROM "{table}" WHERE device = ? AND epoch = ? AND seq = ? LIMIT 1'  # noqa: S608 - a checked name
         return len(reader.query(sql, [header.device, header.epoch, header.seq_last])) > 0
 
-    outcome, found, done = Outcome(), begin(written), []
-    there = _read(reader, letters)
+    outcome = Outcome()
+    converter = create_converter(written)
+    keys = []
+    remaining = _read(reader, letters)
     for listed in letters:
-        if (read := there.get(_name(listed))) is None:
+        if (stored := remaining.get(_name(listed))) is None:
             outcome.gone += 1
             continue
-        key, letter = read
+        key, letter = stored
         try:
-            rows = found.add(letter)
+            rows = converter.add(letter)
         except RejectError as error:
             outcome.left.append((listed["id"], str(error)))
             continue
-        done.append(key)
+        keys.append(key)
         outcome.written += rows > 0
         outcome.known += rows == 0
-    for table, parts in found.appends.tables.items():
+    for table, parts in converter.appends.tables.items():
         outcome.tables[table] += sum(part.num_rows for part in parts)
-    return outcome, found, done
+    return outcome, converter, keys
 
 
 def _name(letter: Mapping[str, Any]) -> tuple[Any, ...]:
@@ -135,17 +152,17 @@ def _name(letter: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 def _read(reader: _Reader, letters: Sequence[Mapping[str, Any]]) -> dict[tuple[Any, ...], tuple[str, Letter]]:
-    """The letters that are still there, each with its key."""
-    places = ["/".join(str(part) for part in _name(letter)[:3] if part is not None) for letter in letters]
+    """Return those of the dead letters that still exist, each with its stable key and its payload."""
+    locations = ["/".join(str(part) for part in _name(letter)[:3] if part is not None) for letter in letters]
     rows = reader.query(
         f'SELECT {_KEY} AS key, payload, reason, topic, "partition", "offset", device, job, '  # noqa: S608 - constants
         f"epoch_us(received_at) AS received_at_us FROM dead_letters WHERE list_contains(?, {PLACE_IN_LOG})",
-        [places],
+        [locations],
     )
-    found = {}
+    remaining = {}
     for row in rows.arrow().to_pylist():
         key, payload = row.pop("key"), row.pop("payload")
-        name = _name(row)
+        identity = _name(row)
         del row["device"]
-        found[name] = key, Letter(payload=payload or b"", **row)
-    return found
+        remaining[identity] = key, Letter(payload=payload or b"", **row)
+    return remaining

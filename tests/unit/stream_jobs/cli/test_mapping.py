@@ -62,9 +62,9 @@ def test_check_shows_rows_as_json(config: Path, capsys: pytest.CaptureFixture[st
     ("topic", "payload", "status", "words"),
     [
         ("zigbee2mqtt/a", "{", 1, "a dead letter, payload is neither JSON"),
-        ("zigbee2mqtt/bridge/state", "{}", 0, "passes over this topic"),
+        ("zigbee2mqtt/bridge/state", "{}", 0, "ignores this topic"),
         ("zigbee2mqtt/a", '{"x":null}', 0, "nothing in the message is mapped"),
-        ("tele/a", "{}", 1, "no mapping takes the topic tele/a; there are zigbee (zigbee2mqtt/#)"),
+        ("tele/a", "{}", 1, "no mapping matches the topic tele/a; there are zigbee (zigbee2mqtt/#)"),
     ],
 )
 def test_check_says_why_there_are_no_rows(

@@ -71,7 +71,7 @@ def test_the_difference_first_and_then_from_a_day_on(world, capsys) -> None:
     """The running job goes on with the new memory."""
     command = ["jobs", "rerun", str(world.file), "--dir", str(world.folder), "--from", "2026-01-02"]
     assert main([*command, "--diff"]) == 0
-    assert capsys.readouterr().out.startswith("sums: 2 rows go, 2 come\n")
+    assert capsys.readouterr().out.startswith("sums: 2 rows removed, 2 added\n")
     assert world.column() == [1, 2, 3]
     assert main(command) == 0
     world.send(3)

@@ -107,7 +107,7 @@ def test_the_status_shows_every_partition(log: Log, capsys: pytest.CaptureFixtur
     [
         (["move", "1", "--to", "3"], "there is no partition 3; there are 0 to 2"),
         (["move", "300", "--to", "0"], "shards are 0 to 255"),
-        (["add-partitions", "2"], "the log has 3 partitions, more than 2; partitions are never taken away"),
+        (["add-partitions", "2"], "the log has 3 partitions, more than 2; partitions cannot be removed"),
         (["add-partitions", "1001"], "1001"),
         (["balance", "--weights", "1,1"], "2 numbers, the log has 3 partitions"),
         (["balance", "--weights", "1,x,1"], "write one number for each partition"),

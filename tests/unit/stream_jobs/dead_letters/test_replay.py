@@ -100,7 +100,7 @@ def test_the_step_that_failed_runs_again(world: World, capsys: pytest.CaptureFix
     world.land(records, default_job, load_job(world.job('"much"')))
     assert (world.letters(), len(world.rows("seen"))) == (3, 9)
     assert world.replay("--job", "alerts", "--jobs", world.job('"much"')) == 1
-    assert "3 dead letters stayed:" in capsys.readouterr().out
+    assert "3 dead letters could not be replayed:" in capsys.readouterr().out
     assert world.letters() == 3
 
     fixed = world.job("50")
@@ -128,8 +128,8 @@ def test_a_step_with_a_memory_gets_older_rows_by_a_rerun(world: World, capsys: p
     assert (world.letters(), len(world.rows("counts"))) == (1, 6)
     assert world.replay("--all") == 0
     said = capsys.readouterr().out
-    assert "counting may pass these rows by: `edgewater jobs rerun`" in said
-    assert "for want of --jobs" not in said
+    assert "counting may skip these rows: `edgewater jobs rerun`" in said
+    assert "not in --jobs" not in said
     assert cli.main(["jobs", "rerun", str(file), "--dir", str(world.folder)]) == 0
     assert sorted(row["rows"] for row in world.rows("counts")) == [*range(1, 10)]
 
@@ -137,14 +137,14 @@ def test_a_step_with_a_memory_gets_older_rows_by_a_rerun(world: World, capsys: p
 def test_where_there_is_none_nothing_is_replayed(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     """Which is said, and no failure."""
     assert world.replay("--all") == 0
-    assert capsys.readouterr().out == "there are no dead letters of these\n"
+    assert capsys.readouterr().out == "no dead letters match\n"
 
 
 def test_without_its_job_a_letter_stays(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     """And says whose file is needed; also when the job has lost the step."""
     world.land(records_of(0, _messages(1)), load_job(world.job('"much"')))
     assert world.replay("edgewater.batches/0/0") == 1
-    assert "edgewater.batches/0/0  job alerts put it aside; name its file with --jobs" in capsys.readouterr().out
+    assert "edgewater.batches/0/0  job alerts rejected it; name its file with --jobs" in capsys.readouterr().out
     file = world.job("50")
     file.write_text(file.read_text().replace("def high", "def above"))
     assert world.replay("edgewater.batches/0/0", "--jobs", file) == 1
@@ -167,7 +167,7 @@ def test_an_old_copys_rows_land_where_they_are_new(world: World, capsys: pytest.
     assert world.replay("--all") == 0
     out = capsys.readouterr().out
     assert "1 dead letter written: 3 in readings, 3 in readings_1m" in out
-    assert "2 dead letters had been written before, and went" in out
+    assert "2 dead letters already in the lake, deleted" in out
     assert sorted({(row["seq"], row["row"]) for row in world.rows("readings")}) == [
         (seq, row) for seq in (1, 2, 3) for row in range(3)
     ]
@@ -184,7 +184,7 @@ def test_a_message_of_a_foreign_device_goes_through_its_mapping(
     config = world.folder / "edgewater.toml"
     config.write_text(_MAPPINGS)
     assert world.replay("--all") == 1
-    assert "mapping plugs put it aside; name the file that has it with --config" in capsys.readouterr().out
+    assert "mapping plugs rejected it; name the file that has it with --config" in capsys.readouterr().out
     assert world.replay("--all", "--config", config) == 1
     assert "mapping plugs: " in capsys.readouterr().out
     config.write_text(_MAPPINGS + 'fields = ["power"]\n')
@@ -203,9 +203,9 @@ def test_what_nobody_can_read_stays(world: World, capsys: pytest.CaptureFixture[
     world.lake.close()
     assert world.replay("--all") == 1
     out = capsys.readouterr().out
-    assert "3 dead letters stayed:" in out
-    assert "nobody can read it" in out
-    assert "a bridge refused it" in out
+    assert "3 dead letters could not be replayed:" in out
+    assert "it cannot be decoded" in out
+    assert "a bridge rejected it" in out
     assert "from 'plant.csv:17'; put the corrected row into a file of its own" in out
     assert world.letters() == 3
 
@@ -233,4 +233,4 @@ def test_which_letters_must_be_said(world: World, capsys: pytest.CaptureFixture[
     """Nothing is replayed by chance."""
     for options in ([], ["--all", "--job", "alerts"], ["edgewater.batches/0/0", "--all"]):
         assert world.replay(*options) == 1
-        assert "say which: ids, or --device, --job and --since, or --all" in capsys.readouterr().err
+        assert "in one way: by id, with --device, --job and --since, or with --all" in capsys.readouterr().err
