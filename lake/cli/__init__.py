@@ -1,1 +1,1 @@
-"""The commands `edgewater lake ...`, and what `edgewater dead-letters` reads."""
+"""The commands `edgewater lake ...` and `edgewater query`, and the read-only `edgewater dead-letters` commands."""

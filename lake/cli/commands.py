@@ -1,9 +1,9 @@
-"""`edgewater lake ...`: query a lake, list its tables and columns, say how complete it is, show its transactions,
-examine it.
+"""Register the subcommands of `edgewater lake`, and implement `tables`, `schema` and `log`.
 
-**Delivery**: reads only, but for `load`, `maintain` and `doctor --mend`; nothing else rolls forward. **Bounds**: see
-`lake.cli.shared_options` and `lake.query.result` for what a terminal shows; `log` shows `RECORDS_SHOWN_MAX` records
-unless it is asked for more.
+Guarantees: only `load`, `maintain` and `doctor --repair` write to the lake or publish pending transactions.
+
+Limits: `log` shows RECORDS_SHOWN_MAX records by default. See `lake.cli.shared_options` and `lake.query.result` for the
+limits on terminal output.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
             _tables,
             "list the tables with their rows, files and versions",
             "  edgewater lake tables\n  edgewater lake tables --dir /data/edgewater/lake --json\n",
-            "Rows of a table of partial aggregates are its partial rows; a query folds them.",
+            "For a table of partial aggregates, the count is that of the partial rows, which a query merges.",
         )
     )
     schema = add_command(
@@ -49,7 +49,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         _schema,
         "list the columns of a table with their types and what they mean",
         "  edgewater lake schema readings\n  edgewater lake schema readings_1m --json\n",
-        "For a table of partial aggregates, `fold` says how a query makes one row of the partial rows of a group.",
+        "For a table of partial aggregates, `fold` says how a query merges the partial rows of a group.",
     )
     schema.add_argument("table", metavar="TABLE", help="the name of a table, see `edgewater lake tables`")
     add_json_option(schema)
@@ -60,7 +60,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         commands,
         "log",
         _log,
-        "show the transactions and the other records that are still in the log",
+        "show the records that are still in the lake's transaction log",
         "  edgewater lake log --limit 20\n",
     )
     log.add_argument(
@@ -89,8 +89,8 @@ def _tables(arguments: argparse.Namespace) -> None:
         return
     if rows:
         print_table(rows, "")
-    for each in snapshot.saved.values():
-        print(f"{each.name}: a query of job {each.job}")
+    for view in snapshot.saved.values():
+        print(f"{view.name}: a query of job {view.job}")
     print(f"snapshot at transaction {snapshot.transaction}")
 
 
@@ -103,15 +103,15 @@ def _schema(arguments: argparse.Namespace) -> None:
     table = arguments.table.removesuffix(PARTIALS_SUFFIX)
     columns = snapshot.columns(table)
     mergeable = is_mergeable(columns)
-    landed = {"device", "epoch", "seq", "row"} <= {column.name for column in columns}
+    has_provenance = {"device", "epoch", "seq", "row"} <= {column.name for column in columns}
     if arguments.table != table and not mergeable:
-        snapshot.columns(arguments.table)  # says what there is
+        snapshot.columns(arguments.table)  # This raises an error that lists the existing tables.
     rows: list[dict[str, Any]] = [
         {
             "column": column.name,
             "type": column.type,
             **({"fold": column.fold} if mergeable else {}),
-            "meaning": meaning(table, column.name, landed),
+            "meaning": meaning(table, column.name, has_provenance),
         }
         for column in columns
     ]
@@ -122,7 +122,7 @@ def _schema(arguments: argparse.Namespace) -> None:
     if mergeable:
         keys = ", ".join(escaped(column.name) for column in columns if column.fold == "key")
         print(
-            f"{table} is folded when it is read: one row for each {keys}; its partial rows are "
+            f"{table} is merged when it is read: one row for each {keys}; its partial rows are "
             f"{table}{PARTIALS_SUFFIX}, which is also what plain Delta readers see"
         )
     if table not in snapshot.tables:
@@ -131,13 +131,13 @@ def _schema(arguments: argparse.Namespace) -> None:
 
 def _log(arguments: argparse.Namespace) -> None:
     rows = list(_records(opened_commits(arguments).records()))
-    shown = rows[max(0, len(rows) - max(0, arguments.limit)) :]
+    latest = rows[max(0, len(rows) - max(0, arguments.limit)) :]
     if arguments.json:
-        print_json(shown)
+        print_json(latest)
         return
-    print_table(shown, "no records", whole=("record",))
-    if len(shown) < len(rows):
-        print(f"({len(shown):,} of {len(rows):,} records; --limit {len(rows)} shows all)")
+    print_table(latest, "no records", whole=("record",))
+    if len(latest) < len(rows):
+        print(f"({len(latest):,} of {len(rows):,} records; --limit {len(rows)} shows all)")
 
 
 def _records(records: list[tuple[Record, str | None]]) -> Iterator[dict[str, Any]]:

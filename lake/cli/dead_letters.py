@@ -1,6 +1,6 @@
-"""`edgewater dead-letters list|show`: what could not be written, why, and what it was.
+"""The commands `edgewater dead-letters list|show`, which show what could not be written and why.
 
-**Bounds**: `list` shows `--limit`; `show` part of a large payload, unless `--raw` asks for all.
+Limits: `list` prints `--limit` dead letters. `show` truncates a large payload unless `--raw` is given.
 """
 
 from __future__ import annotations
@@ -31,65 +31,63 @@ __all__ = ["add_choice", "add_dead_letter_commands", "add_limit", "chosen"]
 LIMIT = 20
 
 _IDS = """\
-An id is where it was: topic/partition/offset in the log, or device/epoch/seq for what a device put aside itself;
-#2, #3 ... where several share a place."""
+A dead letter's id is its origin: topic/partition/offset in the log, or device/epoch/seq if the device itself rejected
+the input. The suffixes #2, #3 ... distinguish dead letters with the same origin."""
 
 
 def add_dead_letter_commands(parser: argparse.ArgumentParser) -> argparse._SubParsersAction[argparse.ArgumentParser]:
-    """Add `list` and `show` below `edgewater dead-letters`; others may be added to what is returned."""
+    """Add `list` and `show` to `edgewater dead-letters`, and return the subparsers so that more can be added."""
     commands = parser.add_subparsers(metavar="COMMAND", required=True)
-    found = add_command(
+    list_parser = add_command(
         commands,
         "list",
         _list,
-        "list what could not land, newest first",
+        "list the messages that could not be written, newest first",
         "  edgewater dead-letters list\n"
         "  edgewater dead-letters list --device pi4 --since 1h\n"
         "  edgewater dead-letters list --job alerts --since 2026-01-01T00:00Z --json\n",
         _IDS,
     )
-    add_choice(found)
-    add_limit(found, LIMIT)
-    add_json_option(found)
+    add_choice(list_parser)
+    add_limit(list_parser, LIMIT)
+    add_json_option(list_parser)
     show = add_command(
         commands,
         "show",
         _show,
-        "show all of one: where it was, the whole reason, the payload",
+        "show one dead letter: its origin, full reason and payload",
         "  edgewater dead-letters show edgewater.batches/0/1234\n"
         "  edgewater dead-letters show edgewater.batches/0/1234 --raw > payload\n",
         _IDS,
     )
     show.add_argument("id", metavar="ID", help="from `edgewater dead-letters list`")
-    shape = show.add_mutually_exclusive_group()
-    shape.add_argument(
-        "--raw", action="store_true", help="the payload's bytes, into a file or a pipe, and nothing else"
-    )
-    shape.add_argument("--json", action="store_true", help="for programs: one JSON object; payload in base64")
+    output_format = show.add_mutually_exclusive_group()
+    output_format.add_argument("--raw", action="store_true", help="write only the payload's bytes, to a file or a pipe")
+    output_format.add_argument("--json", action="store_true", help="print one JSON object, with the payload in base64")
     return commands
 
 
 def add_choice(parser: argparse.ArgumentParser) -> None:
-    """`--device`, `--job` and `--since`, for `chosen`."""
-    parser.add_argument("--device", metavar="NAME", help="only of this device")
-    parser.add_argument("--job", metavar="NAME", help="only those that this job put aside")
-    parser.add_argument("--since", metavar="TIME", help="only from then on: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
+    """Add `--device`, `--job` and `--since`, which `parse_filter_options()` reads."""
+    parser.add_argument("--device", metavar="NAME", help="only dead letters from this device")
+    parser.add_argument("--job", metavar="NAME", help="only dead letters that this job rejected")
+    parser.add_argument("--since", metavar="TIME", help="only since this time: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
 
 
 def add_limit(parser: argparse.ArgumentParser, default: int) -> None:
-    """`--limit`, of 1 or more: with none, letters that are there would seem to be none."""
+    """Add `--limit`. It must be at least 1, because 0 would make it look as if there were no dead letters."""
     parser.add_argument("--limit", type=_limit, default=default, metavar="N", help="the newest N; default: %(default)s")
 
 
 def _limit(text: str) -> int:
     number = int(text) if text.isdecimal() and len(text) < 19 else 0
     if number < 1:
-        raise argparse.ArgumentTypeError(f"{quoted(text)} is no number of letters; give 1 or more")
+        raise argparse.ArgumentTypeError(f"{quoted(text)} is not a valid limit; give 1 or more")
     return number
 
 
 def chosen(arguments: argparse.Namespace) -> Wanted:
-    """What `add_choice` took. RejectError."""
+    """Return the filter that the options describe. Raise RejectError if `--since` is invalid."""
     from lake.dead_letters.search import Wanted
 
     since = None if arguments.since is None else parsed_since(arguments.since, datetime.now(UTC))
@@ -109,7 +107,7 @@ def _list(arguments: argparse.Namespace) -> None:
             "time": _time(letter["received_at"]),
             "device": letter["device"],
             "job": letter["job"],
-            # The log's own topic is in the id.
+            # For a record of the message log, the topic is already part of the id.
             "place": None if letter["offset"] is not None else letter["topic"],
             "reason": (letter["reason"] or "").strip().partition("\n")[0],
         }
@@ -118,12 +116,12 @@ def _list(arguments: argparse.Namespace) -> None:
     used = [name for name in ("id", "time", "reason", "device", "job", "place") if any(row[name] for row in rows)]
     print_table([{name: row[name] for name in used} for row in rows], _nothing(arguments), whole=("id", "time"))
     if total > len(rows):
-        print(f"({len(rows):,} of {total:,}; --limit, --since, --device and --job choose)")
+        print(f"({len(rows):,} of {total:,}; --limit, --since, --device and --job select others)")
 
 
 def _nothing(arguments: argparse.Namespace) -> str:
-    chosen = any(value is not None for value in (arguments.device, arguments.job, arguments.since))
-    return "no dead letters of these" if chosen else "no dead letters: all that came has landed"
+    has_filter = any(value is not None for value in (arguments.device, arguments.job, arguments.since))
+    return "no dead letters match" if has_filter else "no dead letters"
 
 
 def _show(arguments: argparse.Namespace) -> None:
@@ -132,7 +130,9 @@ def _show(arguments: argparse.Namespace) -> None:
     from lake.dead_letters.search import dead_letter, payload_lines
 
     if arguments.raw and sys.stdout.isatty():
-        raise RejectError("--raw writes bytes that a terminal may obey; send them into a file or a pipe")
+        raise RejectError(
+            "--raw writes bytes that a terminal may interpret as commands; send them into a file or a pipe"
+        )
     letter = dead_letter(opened(arguments).snapshot(), arguments.id)
     payload = letter["payload"]
     if arguments.raw:
@@ -157,5 +157,5 @@ def _show(arguments: argparse.Namespace) -> None:
         print(f"  {line}".rstrip())
 
 
-def _time(moment: Any) -> str:
-    return "" if moment is None else f"{moment:%Y-%m-%d %H:%M:%S}Z"
+def _time(timestamp: Any) -> str:
+    return "" if timestamp is None else f"{timestamp:%Y-%m-%d %H:%M:%S}Z"

@@ -1,6 +1,6 @@
-"""`edgewater lake doctor`: whether a lake is what its log says, and mending what can be mended.
+"""The command `edgewater lake doctor`, which checks a lake against its transaction log and can repair it.
 
-Exit status 0 when all is well (now), 1 when something is wrong.
+The exit status is 0 if no problems remain, and 1 otherwise.
 """
 
 from __future__ import annotations
@@ -8,30 +8,32 @@ from __future__ import annotations
 import argparse
 from dataclasses import replace
 
+from edgewater.text.plurals import count_of
 from lake.cli.shared_options import add_command, add_json_option, opened_commits, print_json
 
 __all__ = ["add_doctor_command"]
 
-_EXAMPLES = "  edgewater lake doctor\n  edgewater lake doctor --mend\n  edgewater lake doctor --deep --json\n"
+_EXAMPLES = "  edgewater lake doctor\n  edgewater lake doctor --repair\n  edgewater lake doctor --deep --json\n"
 _MORE = """\
-Looks for decided transactions that nobody makes visible, Delta logs that do not go with the published snapshot, files
-and job states that are missing or have a wrong size, what transactions that never came about have left, temporary
-files, and a lease of a dead process. It may run beside writers; transactions that wait to be visible get 10 s.
+Checks for committed transactions that nobody publishes, Delta logs that disagree with the published snapshot, data
+files and job states that are missing or have the wrong size, leftovers of transactions that never committed, temporary
+files, and a lease held by a dead process. It is safe to run alongside writers, which get 10 s to publish.
 
---mend applies what is decided, gives the lease back, and deletes leftovers: only what the log says nobody will ever
-want, and what was staged an hour ago, once the log says that it is given up. What is lost it cannot bring back.
+--repair publishes committed transactions, releases a dead process's lease, and deletes leftovers. It deletes staged
+files only if their transaction can never commit, and aborts transactions that were staged over an hour ago. It cannot
+restore lost data.
 
-With 1 as its exit status something is wrong, or still wrong after --mend."""
+The exit status is 1 if there are problems, or if problems remain after --repair."""
 
 
 def add_doctor_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `doctor`."""
     parser = add_command(
-        commands, "doctor", _doctor, "find what is wrong with a lake, and mend what can be mended", _EXAMPLES, _MORE
+        commands, "doctor", _doctor, "check a lake for problems, and optionally repair them", _EXAMPLES, _MORE
     )
-    parser.add_argument("--mend", action="store_true", help="mend what can be mended")
+    parser.add_argument("--repair", action="store_true", help="repair the problems that can be fixed automatically")
+    parser.add_argument("--mend", dest="repair", action="store_true", help=argparse.SUPPRESS)  # The former name.
     parser.add_argument(
-        "--deep", action="store_true", help="read every value and checksum; takes as long as that takes"
+        "--deep", action="store_true", help="read every value and verify checksums; slow on a large lake"
     )
     add_json_option(parser)
 
@@ -39,24 +41,28 @@ def add_doctor_command(commands: argparse._SubParsersAction[argparse.ArgumentPar
 def _doctor(arguments: argparse.Namespace) -> int:
     from edgewater.text.doctor_findings import shown
 
-    with opened_commits(arguments) as here:
-        examination = here.examine(mend=arguments.mend, deep=arguments.deep)
+    with opened_commits(arguments) as commits:
+        examination = commits.examine(mend=arguments.repair, deep=arguments.deep)
     if arguments.json:
         print_json(
             {
-                "check": each.check,
-                "subject": each.subject,
-                "evidence": each.evidence,
-                "mend": each.fix,
-                "mended": each in examination.mended,
+                "check": finding.check,
+                "subject": finding.subject,
+                "evidence": finding.evidence,
+                "mend": finding.fix,
+                "mended": finding in examination.mended,
             }
-            for each in (*examination.mended, *examination.findings)
+            for finding in (*examination.mended, *examination.findings)
         )
         return int(bool(examination.findings))
-    mended = [replace(each, status="mended", fix="") for each in examination.mended]
-    for text in shown([*mended, *examination.findings]):
+    repaired = [replace(finding, status="repaired", fix="") for finding in examination.mended]
+    for text in shown([*repaired, *examination.findings]):
         print(text)
-    looked = examination.looked
-    told = f"{looked['tables']} tables with {looked['files']} files at transaction {looked['transaction']}"
-    print(f"{len(examination.findings)} wrong in {told}" if examination.findings else f"all is well: {told}")
+    counts = examination.looked
+    scope = (
+        f"{count_of(counts['tables'], 'table')} with {count_of(counts['files'], 'file')} "
+        f"at transaction {counts['transaction']}"
+    )
+    problems = count_of(len(examination.findings), "problem")
+    print(f"{problems} in {scope}" if examination.findings else f"all is well: {scope}")
     return int(bool(examination.findings))

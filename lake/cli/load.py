@@ -1,6 +1,8 @@
-"""`edgewater lake load`: a table of a person's own from a file, to join with what devices send.
+"""The command `edgewater lake load`, which creates a table from a file, for example to join with device data.
 
-**Delivery**: the whole table or nothing. **Bounds**: the file is read into memory, FILE_BYTES_MAX at most.
+Guarantees: the table is written completely or not at all.
+
+Limits: the file is read into memory, and can have at most FILE_BYTES_MAX bytes.
 """
 
 from __future__ import annotations
@@ -27,12 +29,11 @@ The first line names the columns. For measurements with times use `edgewater imp
 
 
 def add_load_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `load`."""
-    told = "make a table of your own from a CSV or Parquet file"
-    parser = add_command(commands, "load", _load, told, _EXAMPLES, _MORE)
+    summary = "create a table from a CSV or Parquet file"
+    parser = add_command(commands, "load", _load, summary, _EXAMPLES, _MORE)
     parser.add_argument("table", metavar="TABLE", help="its name in queries")
     parser.add_argument("file", type=Path, metavar="FILE", help="CSV, with any delimiter, or .parquet")
-    parser.add_argument("--replace", action="store_true", help="take the place of the table of that name")
+    parser.add_argument("--replace", action="store_true", help="replace the table if it exists")
 
 
 def _load(arguments: argparse.Namespace) -> None:
@@ -40,21 +41,24 @@ def _load(arguments: argparse.Namespace) -> None:
 
     name: str = arguments.table
     rows = _read(arguments.file)
-    with opened(arguments) as here:
-        snapshot = here.snapshot()
+    with opened(arguments) as lake:
+        snapshot = lake.snapshot()
         if name in snapshot.tables:
             columns = {column.name for column in snapshot.columns(name)}
             if name in KNOWN_TABLES or {"epoch", "seq"} <= columns:
-                raise RejectError(f"table {name} has what devices sent, which is not replaced; choose another name")
+                raise RejectError(f"table {name} holds device data and cannot be replaced; choose another name")
             if not arguments.replace:
-                raise RejectError(f"there is a table {name} already; add --replace to have this one in its place")
-        with here.transaction() as change:
-            change.overwrite(name, rows)
-    print(f"table {name} has {rows.num_rows:,} rows: {', '.join(rows.column_names)}")
+                raise RejectError(f"there is a table {name} already; add --replace to overwrite it")
+        with lake.transaction() as transaction:
+            transaction.overwrite(name, rows)
+    print(f"table {name} has {rows.num_rows:,} row{'s' * (rows.num_rows != 1)}: {', '.join(rows.column_names)}")
 
 
 def _read(file: Path) -> Any:
-    """The file as an Arrow table. StopError: it cannot be read; RejectError: it is no table."""
+    """Read a CSV or Parquet file as an Arrow table.
+
+    Raise StopError if the file cannot be read, and RejectError if it is too large or cannot be parsed.
+    """
     import pyarrow as pa
     import pyarrow.csv
     import pyarrow.parquet
@@ -65,19 +69,19 @@ def _read(file: Path) -> Any:
         if file.suffix.lower() == ".parquet":
             return pyarrow.parquet.read_table(file)
         with file.open("rb") as opened_file:
-            first = opened_file.readline(64 * 1024).decode("utf-8", "replace")
-        delimiter = max(_DELIMITERS, key=first.count)
-        # Where commas do not part the columns, they stand in numbers.
-        point = "," if delimiter == ";" and _has_commas(file) else "."
+            first_line = opened_file.readline(64 * 1024).decode("utf-8", "replace")
+        delimiter = max(_DELIMITERS, key=first_line.count)
+        # In a file that is delimited by semicolons, commas are decimal separators.
+        decimal_point = "," if delimiter == ";" and _has_commas(file) else "."
         return pyarrow.csv.read_csv(
             file,
             parse_options=pyarrow.csv.ParseOptions(delimiter=delimiter, newlines_in_values=True),
-            convert_options=pyarrow.csv.ConvertOptions(decimal_point=point),
+            convert_options=pyarrow.csv.ConvertOptions(decimal_point=decimal_point),
         )
     except OSError as error:
         raise StopError(f"cannot read {file}: {error.strerror or error}; check the path") from None
     except (pa.ArrowException, ValueError) as error:
-        raise RejectError(f"{quoted(str(file))} is no table: {error}; save it as CSV with UTF-8") from None
+        raise RejectError(f"{quoted(str(file))} is not a table: {error}; save it as CSV with UTF-8") from None
 
 
 def _has_commas(file: Path) -> bool:

@@ -1,7 +1,8 @@
-"""What the commands that read a lake have in common: `--dir`, output for people and for programs, ends of pipes.
+"""Helpers for the commands that read a lake: the `--dir` option, table and JSON output, and broken pipes.
 
-**Delivery**: reads only; nothing is rolled forward. Exit status as `edgewater help --all` has it; a reader of the
-output that has seen enough is no error. **Bounds**: a terminal gets escaped text that fits into it; a pipe gets UTF-8.
+These helpers never write to the lake or publish pending transactions. Exit statuses are as `edgewater help --all` lists
+them, and a closed output pipe is not an error. Output for a terminal is escaped and fitted to its width. Output for a
+pipe is UTF-8.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ def add_command(
     examples: str,
     more: str = "",
 ) -> argparse.ArgumentParser:
-    """The parser of a subcommand that `set_up` completes."""
+    """Add a subcommand, configure it with `configure_command()`, and return its parser."""
     parser = commands.add_parser(name, help=help)
     set_up(parser, run, help, examples, more)
     return parser
@@ -64,18 +65,19 @@ def set_up(
     examples: str,
     more: str = "",
 ) -> None:
-    """Make `parser` that of a command that runs `run`, whose result is the exit status (None: 0).
+    """Give `parser` its help text, the `--dir` option and the handler `run`.
 
-    `more` explains, `examples` are shown as they are."""
+    `run` returns the exit status, or None for 0. `more` is the longer description, and `examples` is printed verbatim.
+    """
 
-    def guarded(arguments: argparse.Namespace) -> int:
+    def run_command(arguments: argparse.Namespace) -> int:
         try:
-            # A terminal that has no letter for something shows its number.
+            # Print characters that the terminal cannot encode as escape sequences.
             sys.stdout.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
             status = run(arguments)
             sys.stdout.flush()
         except BrokenPipeError:
-            # Who reads our output has seen enough; nothing may be written any more, at exit either.
+            # The reader has closed the pipe. Nothing more may be written, not even by the flush at exit.
             sys.stdout = None
             return _PIPE_CLOSED
         return status or 0
@@ -87,18 +89,17 @@ def set_up(
         "--dir",
         metavar="DIR",
         help="the lake, or the directory of `edgewater up` that has it, or s3://bucket/prefix; default: "
-        f"{DIRECTORY}, else the worker's lake by EDGEWATER_WORKER__LAKE",
+        f"{DIRECTORY}, otherwise the value of EDGEWATER_WORKER__LAKE",
     )
-    parser.set_defaults(run=guarded)
+    parser.set_defaults(run=run_command)
 
 
 def add_json_option(parser: argparse.ArgumentParser) -> None:
-    """`--json`."""
-    parser.add_argument("--json", action="store_true", help="for programs: one JSON object a line")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per line")
 
 
 def opened(arguments: argparse.Namespace) -> Lake:
-    """The lake of `--dir`, or the one that is found without it. StopError: there is none."""
+    """Open the lake given by `--dir`, or the default lake. Raise StopError if there is none."""
     import lake
     from lake.lazy_imports.deferred_pandas import pandas_later
 
@@ -107,7 +108,7 @@ def opened(arguments: argparse.Namespace) -> Lake:
 
 
 def opened_commits(arguments: argparse.Namespace) -> Commits:
-    """The same for commands that look behind what readers see."""
+    """Open the same lake as `open_selected_lake()`, for commands that need its transaction log."""
     from lake.commits import open_commits
     from lake.lazy_imports.deferred_pandas import pandas_later
 
@@ -116,46 +117,46 @@ def opened_commits(arguments: argparse.Namespace) -> Commits:
 
 
 def _found_here() -> str:
-    """Where `edgewater up` keeps its lake in this folder, else where the settings have the worker's."""
+    """Return the default data directory if it has a lake, otherwise the lake in the worker's settings."""
     from edgewater.settings.loading import load
     from lake.stores.paths import IDENTITY
 
-    if any(Path(DIRECTORY, below, IDENTITY).exists() for below in ("lake", "")):
+    if any(Path(DIRECTORY, subfolder, IDENTITY).exists() for subfolder in ("lake", "")):
         return DIRECTORY
-    place: str = load(declaration("worker"), "worker").lake
-    if "://" in place or Path(place, IDENTITY).exists():
-        return place
+    location: str = load(declaration("worker"), "worker").lake
+    if "://" in location or Path(location, IDENTITY).exists():
+        return location
     raise StopError(
-        f"there is no lake in {DIRECTORY} or {place}; `edgewater up FILE.py` starts one here, --dir names another place"
+        f"there is no lake in {DIRECTORY} or {location}; `edgewater up FILE.py` starts one here, "
+        "--dir names another place"
     )
 
 
 def is_utf8() -> bool:
-    """Whether standard output takes every letter."""
     return (getattr(sys.stdout, "encoding", None) or "ascii").lower().replace("_", "-") in ("utf-8", "utf8")
 
 
 def ellipsis() -> str:
-    """What stands for text that was cut."""
+    """Return the character that marks truncated text."""
     return "…" if is_utf8() else "~"
 
 
 def terminal_width() -> int | None:
-    """Columns of the terminal that standard output is; None when it is none, so that nothing need fit."""
+    """Return the terminal's width in columns, or None if standard output is not a terminal."""
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
 
 
 def binary_output() -> BinaryIO:
-    """Standard output for bytes."""
+    """Flush standard output and return its binary buffer."""
     sys.stdout.flush()
     return sys.stdout.buffer
 
 
 def print_json(objects: Iterable[Mapping[str, Any]]) -> None:
-    """One object a line, in UTF-8; what a terminal would obey is escaped by JSON itself."""
+    """Print one JSON object per line, in UTF-8. JSON itself escapes the ASCII control characters."""
     output = binary_output()
-    for each in objects:
-        output.write(msgspec.json.encode(each) + b"\n")
+    for item in objects:
+        output.write(msgspec.json.encode(item) + b"\n")
     output.flush()
 
 
@@ -167,14 +168,14 @@ def print_table(
     hint: str = "--json gives all",
     whole: Collection[str] = (),
 ) -> None:
-    """`rows` as a table for people, or the line `empty` when there are none; columns in `whole` are not cut to fit."""
+    """Print `rows` as a table, or the line `empty` if there are none. Columns in `whole` are never truncated."""
     import pyarrow as pa
 
     from lake.query.result import Result
 
-    found = list(rows)
-    if not found:
+    row_list = list(rows)
+    if not row_list:
         print(empty)
         return
-    result = Result(pa.Table.from_pylist(found))
+    result = Result(pa.Table.from_pylist(row_list))
     print(result.render(rows_max, 200, width=terminal_width(), ellipsis=ellipsis(), hint=hint, whole=whole))

@@ -1,6 +1,6 @@
-"""`edgewater lake show N`: one transaction, what it changed, what became of it.
+"""The command `edgewater lake show N`, which shows what one transaction changed and whether it is visible.
 
-**Bounds**: what is still in the log; a terminal shows `FILES_SHOWN_MAX` files.
+Limits: the transaction must still be in the transaction log. Without `--json`, FILES_SHOWN_MAX files are listed.
 """
 
 from __future__ import annotations
@@ -21,19 +21,18 @@ __all__ = ["FILES_SHOWN_MAX", "add_show_command"]
 FILES_SHOWN_MAX = 20
 
 _VOID = {
-    "expired": "too many transactions came between its staging and its decision",
-    "decided": "it was decided before",
-    "aborted": "it was given up before",
-    "chain": "another process had moved on one of its partitions",
-    "files": "a file that it removes was removed before",
-    "schema": "it does not go with the columns of a table",
+    "expired": "too many other transactions were committed after it was staged",
+    "decided": "it had already been committed",
+    "aborted": "it had already been aborted",
+    "chain": "another process had advanced one of its partitions",
+    "files": "a file that it removes had already been removed",
+    "schema": "it does not match the schema of a table",
 }
 
 Records = list[tuple["Record", str | None]]
 
 
 def add_show_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `show`."""
     parser = add_command(
         commands,
         "show",
@@ -49,74 +48,81 @@ def add_show_command(commands: argparse._SubParsersAction[argparse.ArgumentParse
 def _show(arguments: argparse.Namespace) -> None:
     from edgewater.text.tables import escaped
 
-    here = opened_commits(arguments)
-    found = described(here, arguments.number)
+    commits = opened_commits(arguments)
+    transaction = described(commits, arguments.number)
     if arguments.json:
-        print_json([found])
+        print_json([transaction])
         return
-    print(f"transaction {found['number']}, {found['time']}, by {escaped(found['writer'])}")
-    print(f"staged as {found['staging']}" + (f"; {escaped(found['note'])}" if found["note"] else ""))
+    print(f"transaction {transaction['number']}, {transaction['time']}, by {escaped(transaction['writer'])}")
+    print(f"staged as {transaction['staging']}" + (f"; {escaped(transaction['note'])}" if transaction["note"] else ""))
     tables = [
-        {key: value for key, value in each.items() if key not in ("added", "removed")} for each in found["tables"]
+        {key: value for key, value in table.items() if key not in ("added", "removed")}
+        for table in transaction["tables"]
     ]
     if tables:
         print()
         print_table(tables, "")
     files = [
-        {"table": each["table"], "file": f"{sign} {file['path']}", "rows": file["rows"], "bytes": file["bytes"]}
-        for each in found["tables"]
+        {"table": table["table"], "file": f"{sign} {file['path']}", "rows": file["rows"], "bytes": file["bytes"]}
+        for table in transaction["tables"]
         for sign, key in (("+", "added"), ("-", "removed"))
-        for file in each[key]
+        for file in table[key]
     ]
     if files:
         print()
         print_table(files[:FILES_SHOWN_MAX], "", whole=("file",))
         if len(files) > FILES_SHOWN_MAX:
             print(f"({FILES_SHOWN_MAX} of {len(files):,} files; --json gives all)")
-    if found["links"]:
+    if transaction["links"]:
         print()
-        print_table(found["links"], "")
+        print_table(transaction["links"], "")
     print()
-    if found["void"]:
-        print(f"does not count ({found['void']}): {_VOID[found['void']]}")
-    elif found["published"]:
-        seen = found["published"]
-        print(f"visible since {seen['time']}: record {seen['number']}, the snapshot through {seen['through']}")
+    if transaction["void"]:
+        print(f"rejected ({transaction['void']}): {_VOID[transaction['void']]}")
+    elif transaction["published"]:
+        publication = transaction["published"]
+        print(
+            f"visible since {publication['time']}: record {publication['number']}, "
+            f"the snapshot through {publication['through']}"
+        )
     else:
-        print("counts, and is not visible yet")
+        print("committed, but not visible yet")
 
 
-def described(here: Commits, number: int) -> dict[str, Any]:
-    """What there is to say about transaction `number`. RejectError: it is none, or not in the log any more."""
+def described(commits: Commits, number: int) -> dict[str, Any]:
+    """Return the details of a transaction as a JSON-serializable dict.
+
+    Raise RejectError if the record is not a transaction or is not in the transaction log.
+    """
     from lake.time_travel import time_text
     from lake.transaction_log.records import Decision, Publication
 
-    records = here.records()
+    records = commits.records()
     by_number = {record.number: (record, reason) for record, reason in records}
     if number not in by_number:
         raise RejectError(_absent(number, sorted(by_number)))
-    record, void = by_number[number]
+    record, rejection = by_number[number]
     body = record.body
     if not isinstance(body, Decision):
         raise RejectError(
-            f"record {number} is no transaction but a {type(body).__name__.lower()}; `edgewater lake log` lists all"
+            f"record {number} is not a transaction but a {type(body).__name__.lower()}; `edgewater lake log` lists all"
         )
     published = next(
         (
-            each
-            for each, reason in records
-            if reason is None and isinstance(each.body, Publication) and each.body.through >= number
+            candidate
+            for candidate, reason in records
+            if reason is None and isinstance(candidate.body, Publication) and candidate.body.through >= number
         ),
         None,
     )
-    rows = _known_rows(here, records, record, body)
+    rows = _known_rows(commits, records, record, body)
     return {
         "number": number,
         "time": time_text(record.at_us),
         "writer": record.writer,
         "staging": body.staging,
         "note": body.note,
-        "void": void,
+        "void": rejection,
         "tables": [_table(name, change, rows) for name, change in sorted(body.changes.items())],
         "links": [
             {
@@ -131,7 +137,7 @@ def described(here: Commits, number: int) -> dict[str, Any]:
             for link in body.links
         ],
         "published": None
-        if published is None or void is not None
+        if published is None or rejection is not None
         else {
             "number": published.number,
             "time": time_text(published.at_us),
@@ -141,41 +147,42 @@ def described(here: Commits, number: int) -> dict[str, Any]:
     }
 
 
-def _absent(number: int, known: list[int]) -> str:
+def _absent(number: int, existing: list[int]) -> str:
     if number < 1:
         return f"transactions are numbered from 1, there is no {number}"
-    if not known:
+    if not existing:
         return f"there is no transaction {number}: the log has no records" + (", it was cleaned" if number else "")
-    if number > known[-1]:
-        return f"there is no transaction {number} yet, the last record is {known[-1]}"
-    return f"transaction {number} was cleaned from the log, which begins with record {known[0]}"
+    if number > existing[-1]:
+        return f"there is no transaction {number} yet, the last record is {existing[-1]}"
+    return f"transaction {number} was cleaned from the log, which begins with record {existing[0]}"
 
 
 def _size(blob: Blob | None) -> int:
     return blob.size if blob else 0
 
 
-def _known_rows(here: Commits, records: Records, record: Record, decision: Decision) -> dict[str, int]:
-    """Path -> rows, of the files that the decision adds or removes, as far as anything still tells."""
+def _known_rows(commits: Commits, records: Records, record: Record, decision: Decision) -> dict[str, int]:
+    """Return the row counts by path of the files that the commit adds or removes, as far as they are still known."""
     from lake.transaction_log.records import Decision
 
-    found: dict[str, int] = {}
-    for each, _ in records:
-        if isinstance(each.body, Decision):
-            for change in each.body.changes.values():
-                found.update((file.path, int(file.stats.get("numRecords", 0))) for file in change.adds)
-    if all(file.path in found for change in decision.changes.values() for file in change.removes):
-        return found
+    row_counts: dict[str, int] = {}
+    for other, _ in records:
+        if isinstance(other.body, Decision):
+            for change in other.body.changes.values():
+                row_counts.update((file.path, int(file.stats.get("numRecords", 0))) for file in change.adds)
+    if all(file.path in row_counts for change in decision.changes.values() for file in change.removes):
+        return row_counts
     try:
-        before = here.snapshot(datetime.fromtimestamp(record.at_us / 1e6, UTC))
+        before = commits.snapshot(datetime.fromtimestamp(record.at_us / 1e6, UTC))
     except EdgewaterError:
-        return found  # it is not kept, or not there: the rows of files from before the log are not known
-    # By clocks that go wrong it may hold this transaction already; then it tells nothing about what was removed.
+        # The earlier snapshot is unavailable, so the row counts of files that predate the log stay unknown.
+        return row_counts
+    # With clock skew, the snapshot may already include this transaction, and so lack the removed files.
     for table in decision.changes:
         if table in before.tables and before.transaction < record.number:
             files = before.file_list(table)
-            found.update(zip(files["path"].to_pylist(), files["num_records"].to_pylist(), strict=True))
-    return found
+            row_counts.update(zip(files["path"].to_pylist(), files["num_records"].to_pylist(), strict=True))
+    return row_counts
 
 
 def _table(name: str, change: Change, rows: dict[str, int]) -> dict[str, Any]:

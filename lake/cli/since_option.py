@@ -1,4 +1,4 @@
-"""The value of `--since`: how long ago, or a time."""
+"""Parse the value of `--since`, which is either an age or a point in time."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _SECONDS = {"s": 1, "min": 60, "h": 3600, "d": 86_400}
 
 
 def parsed_since(text: str, now: datetime, option: str = "--since") -> datetime:
-    """A moment from `2h` (before `now`), `today`, `yesterday` or ISO 8601; days begin in UTC. RejectError."""
+    """Parse `2h` (before `now`), `today`, `yesterday` or an ISO 8601 time. Days start at midnight UTC.
+
+    Raise RejectError, with `option` in the message, if the value is invalid.
+    """
     from lake.snapshot import moment
 
     if text in _DAYS:

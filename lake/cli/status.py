@@ -1,6 +1,6 @@
-"""`edgewater lake status`: until when the lake is complete for each device, and what is missing.
+"""The command `edgewater lake status`, which shows up to when each device's data is complete, and lists its gaps.
 
-**Bounds**: a terminal shows `GAPS_SHOWN_MAX` gaps, `--json` more.
+Limits: the table shows GAPS_SHOWN_MAX gaps, and `--json` includes more.
 """
 
 from __future__ import annotations
@@ -21,16 +21,15 @@ __all__ = ["add_status_command"]
 GAPS_SHOWN_MAX = 20
 
 _MORE = """\
-COMPLETE UNTIL is the time, by the device's clock, of the newest reading that has landed. The lake takes a device's
-batches in order: every row that the device accepted before that reading, in the same opening of its spool, is in
-the lake - as a row, as a dead letter (`edgewater dead-letters list`), or as one of the gaps listed here, which will
-never come: dropped by a full spool's policy, damaged on the device's disk, or lost. What still waits on the device
-is not known here: `edgewater status` shows it. Batches are those that have landed or are gaps, of the epochs that
-the lake still remembers."""
+COMPLETE UNTIL is the time, by the device's clock, of its newest reading in the lake. A device's batches are
+written in order, so every earlier row of the same producer session (epoch) is accounted for: as a row, as a dead
+letter (`edgewater dead-letters list`), or as one of the gaps listed here. A gap will never be filled: its rows were
+dropped by a full spool, damaged on the device's disk, or lost. The lake does not know the backlog on the device;
+`edgewater status` shows it. The batch count covers written batches and gaps, in the epochs that the lake still
+tracks."""
 
 
 def add_status_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `status`."""
     examples = (
         "  edgewater lake status\n  edgewater lake status --device pi4\n  edgewater lake status --json | jq .devices\n"
     )
@@ -38,12 +37,12 @@ def add_status_command(commands: argparse._SubParsersAction[argparse.ArgumentPar
         commands,
         "status",
         _status,
-        "say until when data is complete for each device, and what is missing",
+        "show up to when each device's data is complete, and what is missing",
         examples,
         _MORE,
     )
     parser.add_argument("--device", metavar="NAME", help="only this device")
-    parser.add_argument("--json", action="store_true", help="for programs: one JSON object, epochs and gaps included")
+    parser.add_argument("--json", action="store_true", help="print one JSON object, including epochs and gaps")
 
 
 def _status(arguments: argparse.Namespace) -> None:
@@ -59,16 +58,16 @@ def _status(arguments: argparse.Namespace) -> None:
         return
     rows = [
         {
-            "device": each.device,
-            "complete until": _time(each.complete_until),
-            "received": _received(each, time.time()),
-            "batches": each.batches,
-            "missing": _missing(each),
-            "dead letters": each.dead_letters,
+            "device": device.device,
+            "complete until": _time(device.complete_until),
+            "received": _received(device, time.time()),
+            "batches": device.batches,
+            "missing": _missing(device),
+            "dead letters": device.dead_letters,
         }
-        for each in devices
+        for device in devices
     ]
-    print_table(rows, "no device has landed anything yet", whole=("device", "complete until", "received"))
+    print_table(rows, "no device has data in the lake yet", whole=("device", "complete until", "received"))
     if gaps:
         print("\ngaps, newest first:")
         print_table([_gap(gap) for gap in gaps[:GAPS_SHOWN_MAX]], "", whole=("device", "reason", "rows", "received"))
@@ -80,15 +79,15 @@ def _status(arguments: argparse.Namespace) -> None:
 def _named(status: LakeStatus, name: str) -> DeviceStatus:
     from edgewater.errors import RejectError, quoted
 
-    found = next((each for each in status.devices if each.device == name), None)
-    if found is None:
+    match = next((device for device in status.devices if device.device == name), None)
+    if match is None:
         import difflib
 
-        names = [each.device for each in status.devices]
-        near = difflib.get_close_matches(name, names, n=1)
-        hint = f"did you mean {near[0]}?" if near else f"it knows {', '.join(names[:20]) or 'no device yet'}"
-        raise RejectError(f"nothing of a device {quoted(name)} is in this lake; {hint}")
-    return found
+        names = [device.device for device in status.devices]
+        similar = difflib.get_close_matches(name, names, n=1)
+        hint = f"did you mean {similar[0]}?" if similar else f"it knows {', '.join(names[:20]) or 'no device yet'}"
+        raise RejectError(f"this lake has no data from device {quoted(name)}; {hint}")
+    return match
 
 
 def _received(device: DeviceStatus, now: float) -> str:
@@ -98,13 +97,13 @@ def _received(device: DeviceStatus, now: float) -> str:
 
 
 def _missing(device: DeviceStatus) -> str:
-    return ", ".join(f"{rows:,} {why}" if rows else why for why, rows in device.missing_rows.items()) or "none"
+    return ", ".join(f"{rows:,} {reason}" if rows else reason for reason, rows in device.missing_rows.items()) or "none"
 
 
-def _time(moment: datetime | None) -> str:
-    if moment is None:
+def _time(timestamp: datetime | None) -> str:
+    if timestamp is None:
         return ""
-    return f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S}Z"
+    return f"{timestamp.astimezone(UTC):%Y-%m-%d %H:%M:%S}Z"
 
 
 def _gap(gap: dict[str, Any]) -> dict[str, Any]:
@@ -124,12 +123,12 @@ def _transactions(status: LakeStatus) -> str:
     if not status.transaction or status.transaction_at_us is None:
         return "no transaction yet"
     age = _age(time.time() - status.transaction_at_us / 1e6)
-    waiting = (
-        f"{status.waiting} decided and not visible yet (visible: up to {status.published}); is a worker running?"
+    visibility = (
+        f"{status.waiting} committed but not visible yet (visible: up to {status.published}); is a worker running?"
         if status.waiting
         else "all of them visible"
     )
-    return f"last transaction {status.transaction}, {age}; {waiting}"
+    return f"last transaction {status.transaction}, {age}; {visibility}"
 
 
 def _age(seconds: float) -> str:
@@ -141,8 +140,13 @@ def _age(seconds: float) -> str:
 
 def _device(device: DeviceStatus) -> dict[str, Any]:
     epochs = [
-        {"epoch": each.epoch, "created_s": each.created_s, "watermark": each.acknowledged, "closed": each.closed}
-        for each in device.epochs
+        {
+            "epoch": session.epoch,
+            "created_s": session.created_s,
+            "watermark": session.acknowledged,
+            "closed": session.closed,
+        }
+        for session in device.epochs
     ]
     return {**{field.name: getattr(device, field.name) for field in fields(device)}, "epochs": epochs}
 

@@ -1,1 +1,4 @@
-"""Dead letters, what could not be written, and why: `letters` reads; the command is in `lake/cli/`."""
+"""Search and display dead letters: messages that could not be written, stored with the reason.
+
+The commands are in `lake/cli/dead_letters.py`.
+"""

@@ -1,6 +1,6 @@
-"""A payload that is one of Edgewater's own messages, as people read it: whose it is, and its first rows as a table.
+"""Format a payload in Edgewater's wire format for display: its header, and its first rows as a table.
 
-**Bounds**: one message within the wire format's limits; `ROWS_SHOWN` rows.
+Limits: one message is decoded, within the limits of the wire format, and ROWS_SHOWN rows are shown.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ ROWS_SHOWN = 10
 
 
 def message_lines(payload: bytes | None, width: int | None = None, ellipsis: str = "…") -> list[str] | None:
-    """What `payload` says, in lines of at most `width`; None when it is no message that can be read."""
+    """Return the preview as lines, with the table fitted to `width`. Return None if `payload` has no valid header."""
     try:
         header, body = decode_header(payload or b"")
     except DecodeError:
@@ -45,18 +45,17 @@ def message_lines(payload: bytes | None, width: int | None = None, ellipsis: str
 
 
 def _about(header: Header) -> list[str]:
-    said = {
+    fields = {
         "message": header.kind.name.lower(),
         "device": header.device,
         "stream": header.stream,
         "function": header.function,
         "rows": f"{header.rows:,}" if header.rows else "",
     }
-    return [f"{name:<10}{value}" for name, value in said.items() if value]
+    return [f"{name:<10}{value}" for name, value in fields.items() if value]
 
 
 def _texts(column: Column) -> list[str]:
-    """Its first values as cells."""
     return [_text(value, column.type) for value in values_of(column)[:ROWS_SHOWN]]
 
 

@@ -1,10 +1,10 @@
-"""Dead letters as people look for them: newest first, by id, with the payload readable where it can be.
+"""List dead letters, look one up by id, and format its payload for display.
 
-A dead letter's id is where it was: `topic/partition/offset` in the log, or `device/epoch/seq` for what a device put
-aside itself. Where several share a place (two jobs and one record, the lines of one batch), `#2`, `#3` ... tell them
-apart.
+A dead letter's id is its origin: `topic/partition/offset` in the message log, or `device/epoch/seq` if the device
+itself rejected the input. Several dead letters can have the same origin, such as one record that two jobs rejected, or
+the lines of one batch. The suffixes `#2`, `#3` and so on distinguish them.
 
-**Bounds**: a list reads no payloads; a payload is shown up to `SHOWN_BYTES_MAX` bytes.
+Limits: a listing returns no payloads. At most SHOWN_BYTES_MAX bytes of a payload are displayed.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SHOWN_BYTES_MAX = 4096
 _BYTES_A_LINE = 16
 
 PLACE_IN_LOG = """concat_ws('/', topic, "partition", "offset")"""
-"""SQL over `dead_letters`: where a letter was in the log."""
+"""A SQL expression over `dead_letters` that gives a dead letter's position in the message log."""
 _NUMBERED = f"""
     SELECT *,
         CASE WHEN "offset" IS NULL THEN concat_ws('/', device, epoch, seq)
@@ -46,20 +46,20 @@ _COLUMNS = 'id, received_at, device, job, topic, "partition", "offset", epoch, s
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Which dead letters; None is any."""
+    """Selects dead letters. A field that is None matches all of them."""
 
     device: str | None = None
     job: str | None = None
     since: datetime | None = None
 
 
-def dead_letters(snapshot: Snapshot, wanted: Wanted, limit: int) -> tuple[list[dict[str, Any]], int]:
-    """The newest `limit` of those `wanted`, newest first, without their payloads, and how many there are."""
+def dead_letters(snapshot: Snapshot, letter_filter: Wanted, limit: int) -> tuple[list[dict[str, Any]], int]:
+    """Return the newest `limit` matches, newest first and without payloads, and the total number of matches."""
     conditions, parameters = ["true"], []
     for condition, value in (
-        ("device = ?", wanted.device),
-        ("job = ?", wanted.job),
-        ("received_at >= ?", wanted.since),
+        ("device = ?", letter_filter.device),
+        ("job = ?", letter_filter.job),
+        ("received_at >= ?", letter_filter.since),
     ):
         if value is not None:
             conditions.append(condition)
@@ -75,35 +75,35 @@ def dead_letters(snapshot: Snapshot, wanted: Wanted, limit: int) -> tuple[list[d
 
 
 def dead_letter(snapshot: Snapshot, identifier: str) -> dict[str, Any]:
-    """All of one, `payload` too. RejectError: there is none."""
-    place, _, nth = identifier.partition("#")
+    """Return one dead letter with its payload. Raise RejectError if the id does not exist."""
+    origin, _, nth = identifier.partition("#")
     number = int(nth) if nth.isdecimal() else 0 if nth else 1
     rows = snapshot.query(
         f"SELECT {_COLUMNS}, payload FROM ({_WITH_IDS}) WHERE place = ? AND nth = ?",  # noqa: S608 - constants
-        [place, number],
+        [origin, number],
     )
-    found: list[dict[str, Any]] = rows.dicts()
-    if not found:
+    matches: list[dict[str, Any]] = rows.dicts()
+    if not matches:
         raise RejectError(
             f"there is no dead letter {quoted(identifier)}; `edgewater dead-letters list` shows their ids "
             "(topic/partition/offset, or device/epoch/seq)"
         )
-    return found[0]
+    return matches[0]
 
 
 def payload_lines(payload: bytes | None) -> list[str]:
-    """The payload as text when it is text, else in hexadecimal; what is left out is told."""
+    """Format a payload as text if possible, otherwise as a hex dump. A last line says if it was truncated."""
     if not payload:
         return ["(empty)"]
-    shown = payload[:SHOWN_BYTES_MAX]
-    lines = _text_lines(shown) or _hex_lines(shown)
-    if len(payload) > len(shown):
-        lines.append(f"({len(shown):,} of {len(payload):,} bytes; --raw into a file or a pipe gives all)")
+    head = payload[:SHOWN_BYTES_MAX]
+    lines = _text_lines(head) or _hex_lines(head)
+    if len(payload) > len(head):
+        lines.append(f"({len(head):,} of {len(payload):,} bytes; --raw into a file or a pipe gives all)")
     return lines
 
 
 def _text_lines(content: bytes) -> list[str] | None:
-    """None when `content` is not text; a letter that was cut in two at the end does not count."""
+    """Return the lines of `content`, or None if it is not printable UTF-8. A truncated last character is ignored."""
     try:
         text = content.decode()
     except UnicodeDecodeError as error:
@@ -118,7 +118,7 @@ def _text_lines(content: bytes) -> list[str] | None:
 def _hex_lines(content: bytes) -> list[str]:
     lines = []
     for start in range(0, len(content), _BYTES_A_LINE):
-        part = content[start : start + _BYTES_A_LINE]
-        letters = "".join(chr(byte) if 32 <= byte < 127 else "." for byte in part)
-        lines.append(f"{start:08x}  {part.hex(' ', 1):<{_BYTES_A_LINE * 3 - 1}}  {letters}")
+        chunk = content[start : start + _BYTES_A_LINE]
+        characters = "".join(chr(byte) if 32 <= byte < 127 else "." for byte in chunk)
+        lines.append(f"{start:08x}  {chunk.hex(' ', 1):<{_BYTES_A_LINE * 3 - 1}}  {characters}")
     return lines

@@ -1,1 +1,4 @@
-"""Checks and repairs of a lake: `findings` of its log, `tables` of its files; the command is in `lake/cli/`."""
+"""Check and repair a lake. `log_checks` covers the transaction log, and `table_checks` the tables' files.
+
+The command is in `lake/cli/doctor.py`.
+"""

@@ -1,12 +1,15 @@
-"""Whether a lake is what its log says, and how to make it so: half-applied transactions, Delta logs, files, leftovers.
+"""Check a lake against its transaction log, and repair unpublished transactions, stale leases and leftover files.
 
-Each finding has its evidence and what mends it. What the doctor mends itself is what any writer or cleaner may do by
-docs/internals/transaction-log.md: apply what is decided, give back the lease of a dead process, give up and delete what
-was staged and never decided, delete temporary files. What is lost it cannot bring back.
+Each finding has its evidence and a suggested fix. The automatic repairs are actions that
+docs/internals/transaction-log.md allows any writer or cleaner: publish committed transactions, release a dead process's
+lease, abort and delete stale staged transactions, and delete temporary files. Lost data cannot be restored.
 
-**Delivery**: without `mend` it reads only. It may run beside writers: what they are in the middle of is looked at again
-before it is a finding, and is given up only `STAGED_S` after it was written. **Bounds**: one size of each live file is
-asked for; `deep` reads every file, one at a time; a finding names three."""
+Guarantees: without `mend`, nothing is written. The checks can run alongside writers. Work in progress is checked a
+second time before it is reported, and a staged transaction is aborted only STALE_STAGING_S after it was written.
+
+Limits: the size of each live file is requested once. `deep` reads every file, one at a time. A finding names at most
+three files.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +22,7 @@ from dataclasses import dataclass, field
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.clock import Clock
 from edgewater.text.doctor_findings import Finding
+from edgewater.text.plurals import count_of
 from lake.doctor.table_checks import few, looked_at, table_findings, wrong
 from lake.stores import paths as layout
 from lake.stores.storage import LEFTOVER_S, Storage
@@ -33,15 +37,15 @@ from lake.transaction_log.records import Blob
 __all__ = ["PATIENCE_S", "STAGED_S", "Examination", "examine"]
 
 PATIENCE_S = 10.0
-"""How long decided transactions may wait for a running applier before that is a finding; more than a lease."""
+"""How long a running writer gets to publish committed transactions before they are reported. Longer than a lease."""
 STAGED_S = 3600
 
-_MEND = "`edgewater lake doctor --mend`"
+_MEND = "`edgewater lake doctor --repair`"
 
 
 @dataclass(slots=True)
 class Examination:
-    """What was found (and is still there, if it was to be mended), what was mended, and how much was looked at."""
+    """The problems that remain, the problems that were repaired, and counts of what was checked."""
 
     findings: list[Finding] = field(default_factory=list)
     mended: list[Finding] = field(default_factory=list)
@@ -51,24 +55,29 @@ class Examination:
 def examine(
     storage: Storage, coordinator: Coordinator, clock: Clock, *, deep: bool, mend: bool, patience_s: float
 ) -> Examination:
-    """Look at everything; with `mend`, mend what can be, and look again. RetryError: the storage does not answer.
+    """Run all checks. With `mend`, repair what can be repaired and run the checks again.
 
-    StopError: the log itself cannot be read."""
+    Raises:
+        RetryError: The storage does not respond.
+        StopError: The transaction log itself cannot be read.
+    """
     doctor = _Doctor(storage, coordinator, clock, deep, patience_s)
-    found, looked = doctor.look()
-    if not mend or not found:
-        return Examination(found, [], looked)
-    for finding in found:
+    findings, counts = doctor.look()
+    if not mend or not findings:
+        return Examination(findings, [], counts)
+    for finding in findings:
         if finding.act is not None:
-            with suppress(RetryError):  # still found when it is looked at again
+            with suppress(RetryError):  # The second pass reports a failed repair.
                 finding.act()
-    left, looked = doctor.look()
-    still = {(finding.check, finding.subject) for finding in left}
-    return Examination(left, [each for each in found if (each.check, each.subject) not in still], looked)
+    remaining, counts = doctor.look()
+    remaining_keys = {(finding.check, finding.subject) for finding in remaining}
+    return Examination(
+        remaining, [problem for problem in findings if (problem.check, problem.subject) not in remaining_keys], counts
+    )
 
 
 class _Doctor:
-    """One examination of one lake."""
+    """Runs the checks on one lake."""
 
     def __init__(self, storage: Storage, coordinator: Coordinator, clock: Clock, deep: bool, patience_s: float) -> None:
         self._storage = storage
@@ -78,39 +87,39 @@ class _Doctor:
         self._patience_s = patience_s
 
     def look(self) -> tuple[list[Finding], dict[str, int]]:
-        """What is wrong now, and how much was looked at."""
-        found = [*self._waiting(), *self._lease()]
-        looked = self._coordinator.view(looked_at)
-        tables = list(table_findings(self._storage, looked, deep=self._deep))
-        if tables:
-            # A writer may have been in the middle of something, this time and the next: what is wrong stays as it is.
-            again = self._coordinator.view(looked_at)
-            if again != looked:
-                before = {(each.subject, each.evidence) for each in tables}
-                tables = [
-                    each
-                    for each in table_findings(self._storage, again, deep=self._deep)
-                    if (each.subject, each.evidence) in before
+        """Return the current problems, and counts of what was checked."""
+        findings = [*self._waiting(), *self._lease()]
+        expected = self._coordinator.view(looked_at)
+        table_problems = list(table_findings(self._storage, expected, deep=self._deep))
+        if table_problems:
+            # A writer may have been active during either pass, so report only the problems that both passes found.
+            expected_now = self._coordinator.view(looked_at)
+            if expected_now != expected:
+                before = {(finding.subject, finding.evidence) for finding in table_problems}
+                table_problems = [
+                    finding
+                    for finding in table_findings(self._storage, expected_now, deep=self._deep)
+                    if (finding.subject, finding.evidence) in before
                 ]
-        found += tables
-        found += self._states()
-        found += [*self._staged(), *self._temporary()]
+        findings += table_problems
+        findings += self._states()
+        findings += [*self._staged(), *self._temporary()]
         counts = {
-            "tables": len(looked.tables),
-            "files": sum(len(files) for files in looked.live.values()),
-            "transaction": looked.transaction,
+            "tables": len(expected.tables),
+            "files": sum(len(files) for files in expected.live.values()),
+            "transaction": expected.transaction,
         }
-        return found, counts
+        return findings, counts
 
     def _waiting(self) -> Iterator[Finding]:
-        """Decided transactions that nobody makes visible."""
-        waiting = self._coordinator.view(lambda log_state: sorted(log_state.pending))
+        """Report committed transactions that no writer publishes."""
+        pending = self._coordinator.view(lambda log_state: sorted(log_state.pending))
         deadline_s = time.monotonic() + self._patience_s
-        while waiting and time.monotonic() < deadline_s:
+        while pending and time.monotonic() < deadline_s:
             time.sleep(min(0.1, self._patience_s))
-            now = self._coordinator.view(lambda log_state: set(log_state.pending))
-            waiting = [number for number in waiting if number in now]
-        if not waiting:
+            still_pending = self._coordinator.view(lambda log_state: set(log_state.pending))
+            pending = [number for number in pending if number in still_pending]
+        if not pending:
             return
         at_us, holder = self._coordinator.view(
             lambda log_state: (_oldest_us(log_state), _holder(log_state, self._clock.time_us()))
@@ -118,14 +127,14 @@ class _Doctor:
         yield wrong(
             "transactions",
             "waiting",
-            f"{len(waiting)} decided, from {waiting[0]} to {waiting[-1]}, the oldest at {time_text(at_us)}, are not "
-            f"visible, and no applier moved within {self._patience_s:g} s ({holder})",
-            f"{_MEND} applies them, as any worker does",
+            f"{len(pending)} committed, from {pending[0]} to {pending[-1]}, the oldest at {time_text(at_us)}, are not "
+            f"visible, and no writer published them within {self._patience_s:g} s ({holder})",
+            f"{_MEND} publishes them, as any worker does",
             self._apply_all,
         )
 
     def _apply_all(self) -> None:
-        """Until nothing that is decided now waits; a lease that another one holds runs out meanwhile."""
+        """Publish everything that is committed now. If another process holds the lease, wait for it to expire."""
         last = self._coordinator.view(lambda log_state: max(log_state.pending, default=0))
         deadline_s = time.monotonic() + 3 * PATIENCE_S
         while self._coordinator.apply() < last:
@@ -135,33 +144,37 @@ class _Doctor:
         self._coordinator.release()
 
     def _lease(self) -> Iterator[Finding]:
-        """A lease whose holder is dead."""
-        held = self._coordinator.view(lambda log_state: log_state.lease)
-        if held is None or held.lease.duration_ms == 0 or not process_is_gone(held.lease.place, held.lease.process):
+        """Report a lease that is held by a dead process."""
+        current = self._coordinator.view(lambda log_state: log_state.lease)
+        if (
+            current is None
+            or current.lease.duration_ms == 0
+            or not process_is_gone(current.lease.place, current.lease.process)
+        ):
             return
-        number = held.number
+        number = current.number
         yield wrong(
             "lease",
             "holder",
-            f"lease {number} is held by process {held.lease.process.partition(' ')[0]} of this machine, which runs no "
-            f"more (last sign of life {time_text(held.sign_us)})",
-            f"{_MEND} gives it back; the next applier takes it in any case",
+            f"lease {number} is held by process {current.lease.process.partition(' ')[0]} of this machine, which is no "
+            f"longer running (last sign of life {time_text(current.sign_us)})",
+            f"{_MEND} releases it; the next writer would take it over anyway",
             lambda: self._coordinator.give_back(number),
         )
 
     def _states(self) -> Iterator[Finding]:
-        """States and outboxes that chains name, and that are not what they should be."""
-        chains = self._coordinator.view(lambda log_state: dict(log_state.chains))
-        for (job, partition), chain in sorted(chains.items()):
-            for blob in _blobs(chain):
+        """Report missing or damaged state and outbox files that the consumer positions refer to."""
+        positions = self._coordinator.view(lambda log_state: dict(log_state.chains))
+        for (job, partition), position in sorted(positions.items()):
+            for blob in _blobs(position):
                 problem = self._problem(blob)
-                # The chain may have moved on since, and its old state is cleaned away.
-                if problem and self._coordinator.view(lambda now: now.chains.get((job, partition))) == chain:  # noqa: B023
+                # The position may have advanced in the meantime, and its old state may have been deleted.
+                if problem and self._coordinator.view(lambda now: now.chains.get((job, partition))) == position:  # noqa: B023
                     yield wrong(
                         "states",
                         f"{job}/{partition} {blob.path}",
-                        f"{blob.path}, the state of {job}/{partition} at transaction {chain.transaction}, {problem}",
-                        "restore it from a copy of the lake; without it this partition of the job cannot go on",
+                        f"{blob.path}, the state of {job}/{partition} at transaction {position.transaction}, {problem}",
+                        "restore it from a copy of the lake; without it this partition of the job cannot continue",
                     )
 
     def _problem(self, blob: Blob) -> str | None:
@@ -176,38 +189,39 @@ class _Doctor:
             try:
                 read_blob(self._storage, blob)
             except EdgewaterError:
-                return "has another checksum"
+                return "has the wrong checksum"
         return None
 
     def _staged(self) -> Iterator[Finding]:
-        """Files of ids that are given up or expired, and of ids that nobody has decided for long."""
+        """Report the files of transactions that were aborted, have expired, or have stayed uncommitted for too long."""
         folders = [layout.STATES, *(layout.table_folder(name) for name in self._table_names())]
         paths = [f"{folder}/{name}" for folder in folders for name in self._storage.list(folder)]
-        # In this order: what was written and decided meanwhile is not taken for an orphan.
-        gone = self._coordinator.view(lambda log_state: _abandoned(log_state, paths))
-        if gone:
+        # List the files before reading the log, so that a file that is committed in between is not mistaken for an
+        # orphan.
+        orphans = self._coordinator.view(lambda log_state: _abandoned(log_state, paths))
+        if orphans:
             yield wrong(
                 "staged",
                 "given up",
-                f"{len(gone)} files of transactions that were given up, or can never be decided any more: {few(gone)}",
+                f"{count_of(len(orphans), 'file')} of aborted or expired transactions: {few(orphans)}",
                 f"{_MEND} deletes them",
-                lambda: self._delete(gone),
+                lambda: self._delete(orphans),
             )
-        open_ids = self._coordinator.view(lambda log_state: _undecided(log_state, paths))
-        old = {
+        uncommitted = self._coordinator.view(lambda log_state: _undecided(log_state, paths))
+        stale = {
             staging: files
-            for staging, files in sorted(open_ids.items())
+            for staging, files in sorted(uncommitted.items())
             if all((self._age_s(path) or 0) > STAGED_S for path in files)
         }
-        if old:
-            files = [path for each in old.values() for path in each]
+        if stale:
+            files = [path for staged_paths in stale.values() for path in staged_paths]
             yield wrong(
                 "staged",
                 "undecided",
-                f"{len(files)} files of {len(old)} transactions that were staged more than {STAGED_S} s ago and never "
-                f"decided: {few(files)}",
-                f"{_MEND} gives the transactions up and deletes them; a writer that still wants one stages it again",
-                lambda: self._give_up(old),
+                f"{count_of(len(files), 'file')} of {count_of(len(stale), 'transaction')} staged "
+                f"more than {STAGED_S} s ago and never committed: {few(files)}",
+                f"{_MEND} aborts the transactions and deletes the files; a live writer stages them again",
+                lambda: self._give_up(stale),
             )
 
     def _give_up(self, ids: dict[str, list[str]]) -> None:
@@ -220,22 +234,22 @@ class _Doctor:
             self._storage.delete(path)
 
     def _table_names(self) -> list[str]:
-        known = self._coordinator.view(lambda log_state: list(log_state.tables))
-        return sorted({*known, *self._storage.list(layout.TABLES)})
+        in_log = self._coordinator.view(lambda log_state: list(log_state.tables))
+        return sorted({*in_log, *self._storage.list(layout.TABLES)})
 
     def _temporary(self) -> Iterator[Finding]:
-        """What a killed process was writing: records on their way to a name, commits of Delta logs."""
-        if old := self._storage.leftovers():
+        """Report the temporary files that a killed process left while writing a record or a Delta commit."""
+        if leftovers := self._storage.leftovers():
             yield wrong(
                 "temporary",
                 "files",
-                f"{len(old)} temporary files are older than {LEFTOVER_S:.0f} s: {few(old)}",
+                f"{count_of(len(leftovers), 'temporary file')} older than {LEFTOVER_S:.0f} s: {few(leftovers)}",
                 f"{_MEND} deletes them",
-                lambda: self._delete(old),
+                lambda: self._delete(leftovers),
             )
 
     def _age_s(self, path: str) -> float | None:
-        """Since when a file of a directory is as it is; None in a store that has no such time, or when it is gone."""
+        """Return the seconds since a local file was modified, or None if it is gone or in an object store."""
         try:
             return self._clock.time_us() / 1e6 - os.stat(self._storage.location(path)).st_mtime
         except OSError:
@@ -247,30 +261,29 @@ def _oldest_us(log_state: LogState) -> int:
 
 
 def _holder(log_state: LogState, now_us: int) -> str:
-    held = log_state.lease
-    if held is None or held.lease.duration_ms == 0:
+    current = log_state.lease
+    if current is None or current.lease.duration_ms == 0:
         return "nobody holds the lease"
-    age_s = max(0.0, (now_us - held.sign_us) / 1e6)
-    process = held.lease.process.partition(" ")[0]
-    return f"lease {held.number} of process {process}, last sign of life {age_s:.0f} s ago"
+    age_s = max(0.0, (now_us - current.sign_us) / 1e6)
+    process = current.lease.process.partition(" ")[0]
+    return f"lease {current.number} of process {process}, last sign of life {age_s:.0f} s ago"
 
 
-def _blobs(chain: ChainState) -> list[Blob]:
-    found = [chain.state.base, *chain.state.deltas, chain.outbox.content if chain.outbox else None]
-    return [blob for blob in found if blob is not None]
+def _blobs(position: ChainState) -> list[Blob]:
+    blobs = [position.state.base, *position.state.deltas, position.outbox.content if position.outbox else None]
+    return [blob for blob in blobs if blob is not None]
 
 
 def _abandoned(log_state: LogState, paths: Sequence[str]) -> list[str]:
-    """Those of ids that are given up or have expired. What was decided and is not needed any more is left to
-    maintenance."""
-    fates = Fates(log_state)
-    return [path for path in paths if fates.is_orphan(path)]
+    """Return the paths of aborted or expired transactions. Obsolete committed files are left to maintenance."""
+    file_states = Fates(log_state)
+    return [path for path in paths if file_states.is_orphan(path)]
 
 
 def _undecided(log_state: LogState, paths: Sequence[str]) -> dict[str, list[str]]:
-    fates = Fates(log_state)
-    found: dict[str, list[str]] = {}
+    file_states = Fates(log_state)
+    by_staging_id: dict[str, list[str]] = {}
     for path in paths:
-        if fates.of(path) is Fate.OPEN:
-            found.setdefault(layout.staging_of(path) or "", []).append(path)
-    return found
+        if file_states.of(path) is Fate.OPEN:
+            by_staging_id.setdefault(layout.staging_of(path) or "", []).append(path)
+    return by_staging_id

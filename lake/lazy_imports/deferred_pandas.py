@@ -1,7 +1,8 @@
-"""pyarrow without pandas until somebody imports it.
+"""Keep pyarrow from importing pandas until something else imports it.
 
-pyarrow imports pandas, where it is installed, at the first Python value that it converts: a third of what a command
-takes, and 40 MB of a worker. Once it has not found it, it looks again only where a DataFrame is asked for.
+If pandas is installed, pyarrow imports it when it first converts a Python value. That accounts for a third of a
+command's run time and 40 MB of a worker's memory. If that first import fails, pyarrow tries again only when a DataFrame
+is requested.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ __all__ = ["pandas_later"]
 
 
 def pandas_later() -> None:
-    """For a process of our own, before it starts threads. Functions and jobs that import pandas get all of it."""
+    """Hide pandas from pyarrow's first import attempt. Functions and jobs can still import and use pandas normally.
+
+    Call this only in Edgewater's own processes, before they start threads.
+    """
     if "pandas" in sys.modules or any(isinstance(finder, _Finder) for finder in sys.meta_path):
         return
     import pyarrow as pa
@@ -28,7 +32,7 @@ def pandas_later() -> None:
 
 
 class _Finder:
-    """Hides pandas; then makes pyarrow look again when it is imported."""
+    """An import hook that first hides pandas, and later makes pyarrow detect it when it is really imported."""
 
     hides = True
 
@@ -37,7 +41,7 @@ class _Finder:
             return None
         if self.hides:
             raise ModuleNotFoundError("No module named 'pandas'", name=name)
-        sys.meta_path.remove(self)  # finders need no base class
+        sys.meta_path.remove(self)  # Finders need no base class.
         spec = importlib.util.find_spec(name)
         if spec is None or spec.loader is None:
             return spec

@@ -1,7 +1,7 @@
-"""The start of a command that answers one question and ends: most of its time would go into imports.
+"""Speed up the start of a command that runs one query and exits, whose time is mostly spent on imports.
 
-Half of that is numpy, which pyarrow imports where it is installed and can do without, as it can without dateutil; a
-tenth is Python looking for garbage among modules, while they are loaded and when the process ends.
+Half of that time goes to numpy. pyarrow imports numpy and dateutil if they are installed, but works without them. A
+tenth goes to garbage collection, while modules load and when the process exits.
 """
 
 from __future__ import annotations
@@ -16,13 +16,15 @@ __all__ = ["quick_start"]
 
 @contextmanager
 def quick_start() -> Iterator[None]:
-    """Around what loads pyarrow. Where it is loaded already, or numpy is, nothing is done: the process is somebody
-    else's, or has been here before."""
+    """Block numpy and dateutil, and pause garbage collection. Use this around the code that first imports pyarrow.
+
+    Do nothing if pyarrow or numpy is already loaded: then this is another program's process, or not the first call.
+    """
     if "pyarrow" in sys.modules or "numpy" in sys.modules:
         yield
         return
     for name in ("numpy", "dateutil"):
-        sys.modules.setdefault(name, None)  # type: ignore[arg-type] # as for a module that is not installed
+        sys.modules.setdefault(name, None)  # type: ignore[arg-type] # None makes the import fail.
     gc.disable()
     try:
         yield

@@ -1,5 +1,6 @@
-"""pyarrow.compute, loaded when something of it is used: it makes all of its functions then, which takes as long as a
-small query.
+"""A stand-in for `pyarrow.compute` that imports it on first use.
+
+The real module creates all its functions on import, which takes as long as a small query. Use it like this:
 
     import lake.lazy_imports.pyarrow_compute as pc
 """

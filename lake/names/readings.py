@@ -37,7 +37,7 @@ class ReadingNames:
         self.is_partial = False
         """Whether the table has older files that are not searched."""
         self.error = ""
-        """Why the last search failed. While it is set, nobody knows whether a name exists."""
+        """Why the last search failed. While it is set, it is unknown whether a name exists."""
 
     def search(self, snapshot: Snapshot) -> None:
         """Add the names in the uncommitted rows and in the next files that have not been read."""
@@ -47,9 +47,9 @@ class ReadingNames:
         unread = [file for file in newest if file not in self._searched]
         batch = unread[:FILES_PER_SEARCH]
         relation = snapshot.with_files(self._table, batch)
-        held = None if relation.rows is None else relation.rows["name"]
+        uncommitted = None if relation.rows is None else relation.rows["name"]
         try:
-            names = distinct_values(batch, relation.filesystem, held, keep=False)
+            names = distinct_values(batch, relation.filesystem, uncommitted, keep=False)
         except (EdgewaterError, OSError, pa.ArrowException) as error:
             if not self.error:
                 _log.warning("cannot check the names of readings in table %s: %s", self._table, error)

@@ -146,7 +146,7 @@ def test_bytes_go_into_pipes_only(directory: str) -> None:
     assert pq.read_table(io.BytesIO(found.stdout)).num_rows == 20
     text, status = _on_terminal("dead-letters", "show", "edgewater.batches/0/7#2", "--raw", "--dir", directory)
     assert status == 1
-    assert "--raw writes bytes that a terminal may obey" in text
+    assert "--raw writes bytes that a terminal may interpret as commands" in text
     found = _run("dead-letters", "show", "edgewater.batches/0/7#2", "--raw", "--dir", directory)
     assert found.stdout == b"\xed\x47\x00\x1b[2J" * 1000
 

@@ -139,11 +139,11 @@ def test_output_follows_a_link(directory: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (["--output", "x"], "the name 'x' does not tell a format; give --format table, csv, json or parquet"),
+        (["--output", "x"], "the name 'x' implies no format; give --format table, csv, json or parquet"),
         (["--output", "x.csv", "--chart"], "--chart draws on the terminal"),
         (["--format", "csv", "--chart"], "--chart draws on the terminal"),
         (["--format", "json", "--spreadsheet"], "--spreadsheet is about CSV, this is json"),
-        (["--memory", "much"], "--memory 'much' is no size; write it like 500MB or 2GB"),
+        (["--memory", "much"], "--memory 'much' is not a size; write it like 500MB or 2GB"),
         (["--memory", "1KB"], "is below .* with which no query runs"),
         (["--timeout-s", "0"], "is not above 0"),
     ],
@@ -314,7 +314,7 @@ def test_help_needs_no_library_of_the_lake() -> None:
     root = Path(__file__).parents[4]
     result = subprocess.run([sys.executable, "-c", script], cwd=root, capture_output=True, text=True, check=True)
     assert "query" in result.stdout
-    assert "answer one SELECT" in result.stdout
+    assert "run a SQL query" in result.stdout
 
 
 def test_upkeep_that_fails_tries_again_after_a_pause(

@@ -83,18 +83,18 @@ def test_list_for_people(directory: str, capsys: pytest.CaptureFixture[str]) -> 
     assert "file.csv:17" in out
     assert "Traceback" not in out
     assert "\x1b" not in out
-    assert "(3 of 4; --limit, --since, --device and --job choose)" in out
+    assert "(3 of 4; --limit, --since, --device and --job select others)" in out
     _run("list", "--dir", directory, "--device", "pi6")
     assert capsys.readouterr().out.splitlines()[0].split() == ["id", "time", "reason", "device", "place"]
     _run("list", "--dir", directory, "--device", "nobody")
-    assert capsys.readouterr().out == "no dead letters of these\n"
+    assert capsys.readouterr().out == "no dead letters match\n"
 
 
 def test_an_empty_lake_has_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Which is good news, and no error."""
     lake.open(tmp_path, create=True)
     assert _run("list", "--dir", str(tmp_path)) == 0
-    assert capsys.readouterr().out == "no dead letters: all that came has landed\n"
+    assert capsys.readouterr().out == "no dead letters\n"
 
 
 def test_show_has_the_whole_reason_and_the_payload(directory: str, capsys: pytest.CaptureFixture[str]) -> None:

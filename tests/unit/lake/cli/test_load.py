@@ -38,7 +38,7 @@ def test_a_csv_of_any_dialect_is_joined(folder: Path, text: str, capsys: pytest.
     file = folder / "boilers.csv"
     file.write_text(text)
     assert _load(folder, "boilers", str(file)) == 0
-    assert "table boilers has 1 rows: device, limit_c" in capsys.readouterr().out
+    assert "table boilers has 1 row: device, limit_c" in capsys.readouterr().out
     with lake.open(folder) as here:
         found = here.query("SELECT DISTINCT limit_c FROM readings JOIN boilers USING (device)")
     assert found.dicts() == [{"limit_c": 74.5}]
@@ -52,7 +52,7 @@ def test_a_table_is_replaced_only_when_that_is_said(folder: Path) -> None:
     with pytest.raises(RejectError, match="add --replace"):
         _load(folder, "sites", str(file))
     assert _load(folder, "sites", str(file), "--replace") == 0
-    with pytest.raises(RejectError, match="table readings has what devices sent"):
+    with pytest.raises(RejectError, match="table readings holds device data"):
         _load(folder, "readings", str(file), "--replace")
     with lake.open(folder) as here:
         assert (here.snapshot().query("SELECT count(*) AS n FROM readings").dicts()) == [{"n": 3}]
@@ -63,5 +63,5 @@ def test_what_is_no_table_is_an_error_with_its_file(folder: Path) -> None:
     with pytest.raises(StopError, match=r"cannot read nix\.csv"):
         _load(folder, "nix", "nix.csv")
     (folder / "odd.csv").write_text("a,b\n1\n1,2,3\n")
-    with pytest.raises(RejectError, match=r"odd\.csv' is no table"):
+    with pytest.raises(RejectError, match=r"odd\.csv' is not a table"):
         _load(folder, "odd", str(folder / "odd.csv"))

@@ -68,7 +68,7 @@ def test_what_waits_and_what_is_void(here: lake.Lake, capsys: pytest.CaptureFixt
     number = here._commits.commit(here._commits.prepare({"a": _rows(4)}))
     assert _shown(here, number, capsys)["published"] is None
     _run("show", str(number), "--dir", here.location)
-    assert capsys.readouterr().out.endswith("counts, and is not visible yet\n")
+    assert capsys.readouterr().out.endswith("committed, but not visible yet\n")
     here._commits.publish()
     here.close()
     # A record that counted when its writer looked, and not when it was created: somebody else was faster.
@@ -81,12 +81,12 @@ def test_what_waits_and_what_is_void(here: lake.Lake, capsys: pytest.CaptureFixt
     assert added is not None
     assert _shown(here, added[0], capsys)["void"] == "aborted"
     _run("show", str(added[0]), "--dir", here.location)
-    assert capsys.readouterr().out.endswith("does not count (aborted): it was given up before\n")
+    assert capsys.readouterr().out.endswith("rejected (aborted): it had already been aborted\n")
 
 
 def test_what_is_no_transaction_is_told(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another record, not there yet, never, cleaned away."""
-    with pytest.raises(RejectError, match="record 2 is no transaction but a lease; `edgewater lake log` lists all"):
+    with pytest.raises(RejectError, match="record 2 is not a transaction but a lease; `edgewater lake log` lists all"):
         _run("show", "2", "--dir", here.location)
     with pytest.raises(RejectError, match="there is no transaction 99 yet, the last record is 4"):
         _run("show", "99", "--dir", here.location)

@@ -60,7 +60,7 @@ def test_an_empty_lake_has_no_devices(tmp_path: Path, capsys: pytest.CaptureFixt
     """Nothing has landed, which is no error."""
     lake.open(tmp_path, create=True)
     assert _run("status", "--dir", str(tmp_path)) == 0
-    assert capsys.readouterr().out == "no device has landed anything yet\nno transaction yet\n"
+    assert capsys.readouterr().out == "no device has data in the lake yet\nno transaction yet\n"
 
 
 @pytest.mark.slow
@@ -132,7 +132,7 @@ def test_status_for_people(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
     out = capsys.readouterr().out
     assert "pi4" not in out
     assert "gaps" not in out
-    with pytest.raises(RejectError, match=r"nothing of a device 'pi44' is in this lake; did you mean pi4\?"):
+    with pytest.raises(RejectError, match=r"this lake has no data from device 'pi44'; did you mean pi4\?"):
         _run("status", "--dir", str(tmp_path), "--device", "pi44")
 
 
@@ -141,7 +141,7 @@ def test_status_tells_what_waits(tmp_path: Path, capsys: pytest.CaptureFixture[s
     here = landed_lake(tmp_path)
     here._commits.commit(here._commits.prepare({"readings": readings(1)}))
     _run("status", "--dir", str(tmp_path))
-    assert "1 decided and not visible yet" in capsys.readouterr().out
+    assert "1 committed but not visible yet" in capsys.readouterr().out
 
 
 def test_status_for_programs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -85,8 +85,8 @@ def test_decided_transactions_that_wait_are_applied(here: lake.Lake) -> None:
     """Nobody made them visible: found, and rolled forward."""
     number = here._commits.commit(here._commits.prepare({"readings": readings(10, seq=3)}))
     evidence = _found(here)["transactions waiting"]
-    assert f"1 decided, from {number} to {number}, the oldest at 20" in evidence
-    assert "are not visible, and no applier moved within 0 s (nobody holds the lease)" in evidence
+    assert f"1 committed, from {number} to {number}, the oldest at 20" in evidence
+    assert "are not visible, and no writer published them within 0 s (nobody holds the lease)" in evidence
     assert _mended(here) == ["transactions waiting"]
     assert here.snapshot().rows("readings") == 30
 
@@ -145,7 +145,7 @@ def test_a_lease_of_a_dead_process_is_given_back(here: lake.Lake) -> None:
         added = coordinator._log.add(lambda log_state: lease, "lake.lease")
     assert added is not None
     assert (
-        f"lease {added[0]} is held by process 999999999 of this machine, which runs no more"
+        f"lease {added[0]} is held by process 999999999 of this machine, which is no longer running"
         in _found(here)["lease holder"]
     )
     assert _mended(here) == ["lease holder"]
@@ -166,7 +166,7 @@ def test_a_delta_log_that_somebody_else_writes_is_found(here: lake.Lake) -> None
     """It is ahead of what is published; which versions, and by what."""
     write_deltalake(str(_root(here) / "tables/other"), pa.table({"n": [7]}), mode="append")
     evidence = _found(here)["tables other ahead"]
-    assert "the Delta log of other has version 3, published is 2: somebody else than the lake wrote it" in evidence
+    assert "the Delta log of other has version 3, published is 2: another program wrote it" in evidence
     assert "3: WRITE by delta-rs:" in evidence
     commit = _root(here) / "tables/other/_delta_log" / f"{3:020d}.json"
     commit.write_bytes(commit.read_bytes()[:-9])
@@ -195,7 +195,7 @@ def test_a_version_with_other_files_is_found(here: lake.Lake) -> None:
     lines = [line for line in commit.read_text().splitlines() if '"add"' not in line]
     commit.write_text("\n".join(lines))
     evidence = _found(here)["tables other content"]
-    assert "of the files, version 2 of other lacks 1 that the lake's log has" in evidence
+    assert "version 2 of other lacks 1 file that the transaction log has" in evidence
 
 
 def test_files_that_are_missing_or_cut_are_found(here: lake.Lake) -> None:
@@ -209,10 +209,10 @@ def test_files_that_are_missing_or_cut_are_found(here: lake.Lake) -> None:
     (_root(here) / "tables/readings" / waiting).unlink()
     examination = here._commits.examine(patience_s=0)
     evidence = [each.evidence for each in examination.findings if each.check == "files"]
-    assert f"1 live files of readings are missing: {waiting}" in evidence
-    assert any(text.startswith("1 live files of readings are missing:") and waiting not in text for text in evidence)
+    assert f"1 live file of readings missing: {waiting}" in evidence
+    assert any(text.startswith("1 live file of readings missing:") and waiting not in text for text in evidence)
     size = cut.stat().st_size
-    assert f"1 live files of other have a wrong size: {cut.name} ({size} bytes, not {size + 1})" in evidence
+    assert f"1 live file of other with the wrong size: {cut.name} ({size} bytes, not {size + 1})" in evidence
 
 
 def test_files_with_other_content_are_found_by_reading(here: lake.Lake) -> None:
@@ -238,7 +238,7 @@ def test_states_that_are_missing_or_damaged_are_found(here: lake.Lake) -> None:
     }
     path.write_bytes(b"S" + content[1:])
     assert _found(here) == {}
-    assert _found(here, deep=True)[f"states j/0 {name}"].endswith("has another checksum")
+    assert _found(here, deep=True)[f"states j/0 {name}"].endswith("has the wrong checksum")
     path.unlink()
     assert _found(here)[f"states j/0 {name}"].endswith("is missing")
 
@@ -248,7 +248,7 @@ def test_what_was_staged_and_given_up_is_deleted(here: lake.Lake) -> None:
     prepared = here._commits.prepare({"readings": readings(10, seq=3)}, [_link(6)])
     assert here._commits._coordinator.give_up(prepared.decision.staging)
     evidence = _found(here)["staged given up"]
-    assert evidence.startswith("2 files of transactions that were given up, or can never be decided any more: states/")
+    assert evidence.startswith("2 files of aborted or expired transactions: states/")
     assert _mended(here) == ["staged given up"]
     assert not list(_root(here).rglob(f"{prepared.decision.staging}*"))
 
@@ -259,9 +259,7 @@ def test_what_was_staged_long_ago_is_given_up_first(here: lake.Lake) -> None:
     old = here._commits.prepare({"readings": readings(10, seq=4)})
     for path in _root(here).rglob(f"{old.decision.staging}*"):
         _older(path, STAGED_S + 60)
-    assert _found(here)["staged undecided"].startswith(
-        f"1 files of 1 transactions that were staged more than {STAGED_S} s"
-    )
+    assert _found(here)["staged undecided"].startswith(f"1 file of 1 transaction staged more than {STAGED_S} s")
     assert _mended(here) == ["staged undecided"]
     assert list(_root(here).rglob(f"{young.decision.staging}*"))
     assert not list(_root(here).rglob(f"{old.decision.staging}*"))
@@ -281,15 +279,15 @@ def test_temporary_files_are_deleted_when_they_are_old(here: lake.Lake) -> None:
         path.write_text("{")
     for path in old:
         _older(path, LEFTOVER_S + 60)
-    assert _found(here)["temporary files"].startswith(
-        f"2 temporary files are older than {LEFTOVER_S:.0f} s: tables/other/"
-    )
+    assert _found(here)["temporary files"].startswith(f"2 temporary files older than {LEFTOVER_S:.0f} s: tables/other/")
     assert _mended(here) == ["temporary files"]
     assert (young.exists(), [path.exists() for path in old]) == (True, [False, False])
 
 
-def test_the_command_tells_and_mends(here: lake.Lake, capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit status 0 when all is well, 1 when something is wrong, 0 again when it is mended."""
+@pytest.mark.parametrize("repair_flag", ["--repair", "--mend"])
+def test_doctor_command_exits_1_for_a_problem_and_0_after_repair(
+    here: lake.Lake, capsys: pytest.CaptureFixture[str], repair_flag: str
+) -> None:
     from tests.unit.lake.cli.test_commands import _run
 
     assert _run("doctor", "--dir", here.location) == 0
@@ -298,13 +296,23 @@ def test_the_command_tells_and_mends(here: lake.Lake, capsys: pytest.CaptureFixt
     here._commits._coordinator.give_up(prepared.decision.staging)
     assert _run("doctor", "--dir", here.location) == 1
     out = capsys.readouterr().out
-    assert out.startswith("WRONG  staged    1 files of transactions that were given up")
-    assert "-> `edgewater lake doctor --mend` deletes them" in out
-    assert out.endswith("1 wrong in 2 tables with 4 files at transaction 6\n")
+    assert out.startswith("WRONG  staged    1 file of aborted or expired transactions")
+    assert "-> `edgewater lake doctor --repair` deletes them" in out
+    assert out.endswith("1 problem in 2 tables with 4 files at transaction 6\n")
     assert _run("doctor", "--dir", here.location, "--json") == 1
     (line,) = capsys.readouterr().out.splitlines()
     assert {**json.loads(line), "evidence": "", "mend": ""} == {
         "check": "staged", "subject": "given up", "evidence": "", "mend": "", "mended": False,
     }  # fmt: skip
-    assert _run("doctor", "--dir", here.location, "--mend") == 0
-    assert capsys.readouterr().out.startswith("mended  staged    1 files")
+    assert _run("doctor", "--dir", here.location, repair_flag) == 0
+    assert capsys.readouterr().out.startswith("repaired  staged    1 file ")
+
+
+def test_doctor_help_shows_repair_and_hides_its_former_name(capsys: pytest.CaptureFixture[str]) -> None:
+    from tests.unit.lake.cli.test_commands import _run
+
+    with pytest.raises(SystemExit):
+        _run("doctor", "--help")
+    help_text = capsys.readouterr().out
+    assert "--repair" in help_text
+    assert "--mend" not in help_text
