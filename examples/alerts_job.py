@@ -1,9 +1,9 @@
-"""A job with two steps: readings above their limit, and of door events the openings and what each door did last.
+"""A job with two steps. One collects readings above a limit, and the other splits door events into two tables.
 
     edgewater up examples/alerts_job.py
     edgewater query "SELECT * FROM alerts"
 
-Its test, which needs no service, is tests/unit/examples/test_alerts_job.py.
+Its tests, in tests/unit/examples/test_alerts_job.py, need no running service.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ job = Job("alerts")
 
 @job.step(stream="readings", table="alerts")
 def above_limit(rows: pa.Table) -> pa.Table:
-    """Readings above the limit of their name, each with the limit. Names without a limit are passed over."""
+    """Return the readings that exceed their limit, with that limit. Readings without a limit are ignored."""
     names = pa.array(list(LIMITS), pa.string())
     limits = pa.array(list(LIMITS.values()), pa.float64())
     limit = limits.take(pc.index_in(rows["name"].cast(pa.string()), names))
     rows = rows.select(["ts", "device", "name", "value"]).append_column("limit", limit)
-    # What is null or NaN is above nothing.
+    # Null and NaN never count as above the limit.
     return rows.filter(pc.greater(rows["value"], rows["limit"]))
 
 
 @job.step(stream="doors", tables=("door_openings", "door_battery"))
 def doors(rows: pa.Table) -> dict[str, pa.Table]:
-    """Openings, and the battery where a door tells it: older doors do not, so the column may be missing."""
-    found = {"door_openings": rows.filter(rows["open"]).select(["ts", "device", "door"])}
+    """Return door openings and battery levels. Older doors report no battery, so that column may be missing."""
+    tables = {"door_openings": rows.filter(rows["open"]).select(["ts", "device", "door"])}
     if "battery" in rows.column_names:
-        told = rows.filter(pc.is_valid(rows["battery"]))
-        found["door_battery"] = told.select(["ts", "device", "door", "battery"])
-    return found
+        with_battery = rows.filter(pc.is_valid(rows["battery"]))
+        tables["door_battery"] = with_battery.select(["ts", "device", "door", "battery"])
+    return tables

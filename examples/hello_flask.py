@@ -1,4 +1,4 @@
-"""A Flask app as any beginner writes it; `edgewater agent run examples/hello_flask.py` serves it on the device."""
+"""An ordinary Flask app. `edgewater agent run examples/hello_flask.py` serves it on the device."""
 
 from flask import Flask, jsonify, request
 

@@ -1,16 +1,16 @@
-"""Eight things that people ask of machines, each a table that is a query.
+"""Eight common questions about machines, each answered by a SQL view.
 
     edgewater up examples/press.py examples/machines.py
     edgewater query "SELECT * FROM means"
 
-Its tests, which need no service, are in tests/unit/examples/test_machines.py.
+Its tests, in tests/unit/examples/test_machines.py, need no running service.
 """
 
 from edgewater import Job
 
 job = Job("machines")
 
-# What a meter counted since the reading before.
+# A meter's increase since its previous reading.
 job.sql(
     "usage",
     """
@@ -18,7 +18,7 @@ job.sql(
     FROM readings WHERE name = 'energy'
 """,
 )
-# A quarter of an hour after the other.
+# Means over tumbling windows of 15 minutes.
 job.sql(
     "means",
     """
@@ -26,7 +26,7 @@ job.sql(
     FROM readings GROUP BY ALL
 """,
 )
-# Shifts from 22 to 6 o'clock local time, also when the clocks change.
+# Energy per night shift, from 22:00 to 06:00 local time, also across daylight saving changes.
 job.sql(
     "nights",
     """
@@ -34,14 +34,14 @@ job.sql(
     FROM usage WHERE hour(ts AT TIME ZONE 'Europe/Berlin') NOT BETWEEN 6 AND 21 GROUP BY ALL
 """,
 )
-# With a table of your own: `edgewater lake load machines machines.csv`.
+# A join with a table of your own: `edgewater lake load machines machines.csv`.
 job.sql(
     "located",
     """
     SELECT r.ts, r.device, r.name, r.value, m.site FROM readings r JOIN machines m ON m.device = r.device
 """,
 )
-# What another sensor said last.
+# An as-of join: each door event with the latest temperature.
 job.sql(
     "entries",
     """
@@ -49,7 +49,7 @@ job.sql(
     FROM doors d ASOF LEFT JOIN (FROM readings WHERE name = 'temperature') t ON t.device = d.device AND t.ts <= d.ts
 """,
 )
-# Above 90 for half a minute or longer.
+# Periods above 90 that last at least 30 seconds.
 job.sql(
     "hot",
     """
@@ -59,7 +59,7 @@ job.sql(
     GROUP BY ALL HAVING max(ts) - window_start >= INTERVAL '30 s'
 """,
 )
-# When a machine ran.
+# Session windows: the periods in which a machine was running.
 job.sql(
     "runs",
     """
@@ -68,7 +68,7 @@ job.sql(
     FROM session(running, gap := INTERVAL '5 min', key := device) GROUP BY ALL
 """,
 )
-# Each day the seven days before it, and below what lies outside of them.
+# Hopping windows: statistics over the previous seven days, for each day. `odd` then lists the outliers.
 job.sql(
     "weeks",
     """

@@ -1,4 +1,4 @@
-"""A power meter that speaks Modbus over TCP: two of its values become readings.
+"""Read the voltage and the current from a power meter over Modbus TCP.
 
 Install and run it:  pip install 'edgewater[modbus]'
                      edgewater agent run examples/power_meter.py --device meter-1 --mqtt mqtt://127.0.0.1:1883
@@ -13,10 +13,10 @@ from edgewater import every
 
 @every(5)
 def meter() -> dict[str, float]:
-    """Each call connects anew, so a meter that was away is simply read again."""
+    """Connect on every call, so that reading resumes by itself after the meter was offline."""
     with ModbusTcpClient("192.168.1.20", port=502) as client:
-        answer = client.read_input_registers(0, count=4)
-    if answer.isError():
-        raise ValueError(f"the meter refuses: {answer}")
-    voltage, current = client.convert_from_registers(answer.registers, client.DATATYPE.FLOAT32)
+        response = client.read_input_registers(0, count=4)
+    if response.isError():
+        raise ValueError(f"the meter refuses: {response}")
+    voltage, current = client.convert_from_registers(response.registers, client.DATATYPE.FLOAT32)
     return {"voltage": voltage, "current": current}

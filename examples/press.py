@@ -1,4 +1,4 @@
-"""A press that speaks OPC UA: two nodes of its server become readings.
+"""Read two nodes from the OPC UA server of a press.
 
 Install and run it:  pip install 'edgewater[opcua]'
                      edgewater agent run examples/press.py --device press-1 --mqtt mqtt://127.0.0.1:1883
@@ -17,6 +17,6 @@ NODES = {"pressure": "ns=2;s=Press.Pressure", "running": "ns=2;s=Press.Running"}
 
 @every(5)
 def press() -> dict[str, Any]:
-    """Each call connects anew, so a server that was away is simply read again."""
+    """Connect on every call, so that reading resumes by itself after the server was offline."""
     with Client("opc.tcp://192.168.1.30:4840") as client:
         return {name: client.get_node(node).read_value() for name, node in NODES.items()}

@@ -1,4 +1,4 @@
-"""Ask a lake from Python: SQL, a scan of one device, pandas and Polars from the same answer.
+"""Query a lake from Python: run SQL, scan one device's rows, and use the result in pandas and Polars.
 
 python examples/query_lake.py [DIR]      DIR: a lake, or the directory of `edgewater up` (default: edgewater-data)
 """
@@ -21,16 +21,16 @@ FROM readings GROUP BY device, name ORDER BY readings DESC, device, name LIMIT 1
 
 def main(directory: str) -> None:
     """Print the busiest series of a lake, and the last hour of the first of them."""
-    here = edgewater.open(directory)
-    answer = here.query(BUSIEST)
-    print(answer.render())
-    if not len(answer):
+    lake = edgewater.open(directory)
+    result = lake.query(BUSIEST)
+    print(result.render())
+    if not len(result):
         return
-    device = answer.arrow()["device"][0].as_py()
-    newest: datetime = here.query("SELECT max(ts) FROM readings WHERE device = ?", [device]).arrow()[0][0].as_py()
+    device = result.arrow()["device"][0].as_py()
+    newest: datetime = lake.query("SELECT max(ts) FROM readings WHERE device = ?", [device]).arrow()[0][0].as_py()
     # `end` is exclusive.
     end = newest + timedelta(microseconds=1)
-    rows = here.table("readings").scan(
+    rows = lake.table("readings").scan(
         device=device, start=end - timedelta(hours=1), end=end, columns=["ts", "name", "value"]
     )
     frame: pd.DataFrame = rows.pandas()

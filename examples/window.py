@@ -1,4 +1,4 @@
-"""A house's windows: messages of sensors become events, and readings that say how many are open.
+"""Turn the MQTT messages of window sensors into events, and count how many windows are open.
 
 Run it:  edgewater agent run examples/window.py --device house --mqtt mqtt://127.0.0.1:1883
 Then publish {"open": true} to house/kitchen/window at that broker.
@@ -15,14 +15,14 @@ OPEN: set[str] = set()
 
 @on_topic("house/+/window", stream="windows")
 async def window(message: Message) -> dict[str, Any]:
-    """One row a message. A payload that is not JSON, or without `open`, is an error of this call alone."""
+    """Return one row per message. A payload that is not JSON or lacks `open` fails only this call."""
     room = message.topic.split("/")[1]
     return {"ts": message.time_us, "room": room, "open": bool(message.json()["open"])}
 
 
 @on_stream("windows")
 def open_windows(rows: list[dict[str, Any]]) -> int:
-    """A number is a reading named after its function."""
+    """Return the number of open windows. A returned number becomes a reading that is named after the function."""
     for row in rows:
         if row["open"]:
             OPEN.add(row["room"])
