@@ -237,7 +237,7 @@ class _Process:
 
         group = group_of(self._job.name)
 
-        def unowned() -> set[int]:
+        def fetch_unowned_partitions() -> set[int]:
             client = _connected(self._settings)
             try:
                 return client.unowned_partitions(group, LOG_BATCHES)
@@ -245,7 +245,9 @@ class _Process:
                 client.close()
 
         await watch_orphans(
-            lambda: service.owns_any, unowned, max(_ORPHANS_INTERVAL_S, self._settings.session_timeout_s)
+            lambda: service.owns_any,
+            fetch_unowned_partitions,
+            max(_ORPHANS_INTERVAL_S, self._settings.session_timeout_s),
         )
 
     async def _topics(self) -> bool:

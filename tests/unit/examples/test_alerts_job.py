@@ -1,4 +1,4 @@
-"""The example job, tested as its author would."""
+"""Tests for examples/alerts_job.py, written as its author would write them."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ from tests.house.sources import ROOT
 JOB = ROOT / "examples" / "alerts_job.py"
 
 
-def test_readings_above_their_limit_are_alerts() -> None:
-    """With the limit beside them; other names, null and NaN are none."""
+def test_only_readings_above_their_limit_become_alerts() -> None:
     values = {"temperature": [89.9, 90.1, None, float("nan")], "pressure": [3.0], "humidity": [1000.0]}
     rows = [{"name": name, "value": value} for name, found in values.items() for value in found]
     kit = JobKit(JOB)
@@ -22,8 +21,7 @@ def test_readings_above_their_limit_are_alerts() -> None:
     kit.assert_any_cut("readings", rows)
 
 
-def test_doors_feed_two_tables() -> None:
-    """Doors that tell their battery and doors that do not."""
+def test_door_events_fill_two_tables_with_or_without_a_battery_column() -> None:
     kit = JobKit(JOB)
     kit.feed("doors", [{"door": "front", "open": True}, {"door": "back", "open": False}])
     kit.feed("doors", [{"door": "shed", "open": True, "battery": 61}])

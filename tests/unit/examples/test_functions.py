@@ -1,4 +1,4 @@
-"""The examples of function files do what they say."""
+"""Tests for the example function files."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ from edge_agent.cli.functions import checked_stem
 EXAMPLES = Path(__file__).parents[3] / "examples"
 
 
-def test_the_boiler_measures_and_raises_alarms() -> None:
-    """Two readings a second; each temperature over the limit is an alarm with columns of its own."""
+def test_boiler_measures_and_raises_an_alarm_above_the_limit() -> None:
     kit = FunctionKit(EXAMPLES / "boiler.py")
     kit.advance(9)
     readings = kit.rows("readings")
@@ -24,8 +23,7 @@ def test_the_boiler_measures_and_raises_alarms() -> None:
     ]
 
 
-def test_the_windows_become_events_and_a_count() -> None:
-    """A message is a row of `windows`; the second function reads it and counts."""
+def test_window_messages_become_events_and_a_count() -> None:
     with FunctionKit(EXAMPLES / "window.py") as kit:
         for room, is_open in (("kitchen", True), ("attic", True), ("kitchen", False)):
             kit.publish(f"house/{room}/window", {"open": is_open})
@@ -39,6 +37,5 @@ def test_the_windows_become_events_and_a_count() -> None:
 
 
 @pytest.mark.parametrize("name", ["boiler", "window"])
-def test_their_names_are_good_ones(name: str) -> None:
-    """An example is called as a user's file may be called."""
+def test_example_file_names_are_valid_function_file_names(name: str) -> None:
     assert checked_stem(name) == name

@@ -1,4 +1,4 @@
-"""The tests of examples/machines.py, as somebody who writes such a job would have them beside it."""
+"""Tests for examples/machines.py, written as its author would write them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 def tables(name: str, values: Any, start: datetime = FIRST, every_s: int = 10, **others: Any) -> dict[str, Any]:
-    """The job's tables after `values` of one reading, and the rows of other streams."""
+    """Feed the job `values` of one reading and the rows of other streams, and return its tables."""
     kit = JobKit(JOB)
     for stream, rows in others.items():
         kit.feed(stream, rows)
@@ -27,53 +27,44 @@ def tables(name: str, values: Any, start: datetime = FIRST, every_s: int = 10, *
     return {table: found.to_pylist() for table, found in kit.tables.items()}
 
 
-def test_usage() -> None:
-    """The first reading has none before it."""
+def test_usage_is_the_difference_from_the_previous_reading() -> None:
     assert [row["used"] for row in tables("energy", [5, 7, 12])["usage"]] == [None, 2, 5]
 
 
-def test_means() -> None:
-    """0 and 10 minutes past are of one window, 20 of the next."""
+def test_means_are_grouped_by_15_minutes() -> None:
     assert sorted(row["mean"] for row in tables("t", [1, 3, 5], every_s=600)["means"]) == [2, 5]
 
 
-def test_the_night_in_which_clocks_go_back_has_nine_hours() -> None:
-    """In Berlin."""
+def test_night_shift_has_nine_hours_when_daylight_saving_ends() -> None:
     (night,) = tables("energy", range(11), start=datetime(2026, 10, 24, 19, 30, tzinfo=UTC), every_s=3600)["nights"]
     assert night["energy"] == 9
 
 
-def test_located() -> None:
-    """With the site of its machine."""
+def test_located_adds_the_site_of_the_machine() -> None:
     found = tables("t", [1], machines=[{"device": "device-1", "site": "north"}])["located"]
     assert found[0]["site"] == "north"
 
 
-def test_entries() -> None:
-    """The temperature when the door opened."""
+def test_entries_have_the_temperature_when_the_door_opened() -> None:
     doors = [{"ts": FIRST + timedelta(seconds=15), "open": True}]
     assert [row["temperature"] for row in tables("temperature", [20, 21, 22], doors=doors)["entries"]] == [21]
 
 
-def test_hot() -> None:
-    """Half a minute above 90 counts, one reading does not."""
+def test_hot_needs_30_seconds_above_the_limit() -> None:
     (found,) = tables("t", [95, 95, 95, 95, 85, 79, 95], every_s=20)["hot"]
     assert found["stop"] - found["start"] == timedelta(seconds=60)
 
 
-def test_runs() -> None:
-    """A pause of more than five minutes parts them."""
+def test_runs_are_split_by_pauses_over_five_minutes() -> None:
     found = tables("power", [200, 200, 0, 0, 0, 0, 300], every_s=120)["runs"]
     assert sorted((row["start"].minute, row["stop"].minute) for row in found) == [(0, 2), (12, 12)]
 
 
-def test_odd() -> None:
-    """27 after a week of 20 and 21."""
+def test_odd_finds_an_outlier_after_a_steady_week() -> None:
     assert [row["value"] for row in tables("t", [20, 21] * 84 + [20, 27], every_s=3600)["odd"]] == [27]
 
 
 @pytest.mark.slow
-def test_late_rows_count() -> None:
-    """Cut anywhere, and with the first part last."""
+def test_results_do_not_depend_on_batch_boundaries_or_late_rows() -> None:
     rows = [{"name": "energy", "value": value} for value in (1.0, 4.0, 9.0, 16.0)]
     JobKit(JOB).assert_any_cut("readings", rows)

@@ -1,4 +1,4 @@
-"""The example of queries from Python does what it says."""
+"""Tests for examples/query_lake.py."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.slow
-def test_a_lake_is_asked_from_python(tmp_path: Path) -> None:
-    """SQL, a scan, pandas and Polars give the ten readings of each device."""
+def test_example_reads_the_lake_with_sql_pandas_and_polars(tmp_path: Path) -> None:
     landed_lake(tmp_path / "lake").close()
     done = subprocess.run(
         [sys.executable, ROOT / "examples" / "query_lake.py", tmp_path],

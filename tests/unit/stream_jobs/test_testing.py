@@ -1,4 +1,4 @@
-"""The test kit of jobs: it refuses what a lake would refuse, and runs what a worker runs."""
+"""Tests that `JobKit` runs steps as a worker does and rejects what the lake would reject."""
 
 from __future__ import annotations
 
@@ -21,8 +21,7 @@ def _job() -> Job:
     return job
 
 
-def test_rows_are_completed_and_results_collected() -> None:
-    """Columns that a test does not care about have values; a table without rows is empty."""
+def test_feed_fills_in_default_columns_and_collects_results() -> None:
     kit = JobKit(_job())
     assert kit.tables["high"].num_rows == 0
     kit.feed("gas", [{"level": 6}, {"level": 7, "device": "pi"}, {"level": 1}])
@@ -38,8 +37,7 @@ def test_rows_are_completed_and_results_collected() -> None:
     assert kit.dead_letters == []
 
 
-def test_a_step_that_fails_is_a_dead_letter_of_its_batch() -> None:
-    """The other batches go on, as in the worker; `seq` makes batches."""
+def test_failing_step_dead_letters_only_its_batch() -> None:
     job = Job("j")
 
     @job.step(stream="doors", table="t")
@@ -67,8 +65,7 @@ def test_a_step_that_fails_is_a_dead_letter_of_its_batch() -> None:
         ({"u": pa.table({"a": [1]})}, "it returned rows for table 'u'; it declares t"),
     ],
 )
-def test_what_a_lake_would_refuse_is_a_dead_letter(result: object, reason: str) -> None:
-    """The table is what the rows before made it."""
+def test_result_that_conflicts_with_the_table_schema_becomes_a_dead_letter(result: object, reason: str) -> None:
     results = iter([pa.table({"a": [1]}), result])
     job = Job("j")
     job.step(stream="s", table="t")(lambda rows: next(results))
@@ -90,14 +87,12 @@ def test_what_a_lake_would_refuse_is_a_dead_letter(result: object, reason: str) 
         ("doors", pa.table({"a": pa.array([1], pa.int8())}), "has type int8, which no device sends"),
     ],
 )
-def test_rows_that_no_device_could_send_are_the_tests_mistake(stream: str, rows: Any, message: str) -> None:
-    """It is said at once, with the column."""
+def test_feed_rejects_rows_that_no_device_could_send(stream: str, rows: Any, message: str) -> None:
     with pytest.raises(RejectError, match=message):
         JobKit(_job()).feed(stream, rows)
 
 
-def test_a_step_that_depends_on_the_cut_is_found() -> None:
-    """Counting the rows of a batch is not a result; filtering them is."""
+def test_assert_any_cut_detects_a_step_that_depends_on_batch_boundaries() -> None:
     job = Job("j")
     job.step(stream="s", table="counts")(lambda rows: pa.table({"n": [rows.num_rows]}))
     rows = [{"x": number} for number in range(3)]
@@ -106,8 +101,7 @@ def test_a_step_that_depends_on_the_cut_is_found() -> None:
     JobKit(_job()).assert_any_cut("gas", [{"level": number} for number in range(12)])
 
 
-def test_the_default_job_in_the_kit() -> None:
-    """Readings with their partials, streams without a step, and what a device put aside."""
+def test_kit_runs_the_default_job() -> None:
     kit = JobKit(default_job)
     kit.feed("readings", [{"name": "t", "value": 1}, {"name": "t", "value": 3.0}])
     assert kit.tables["readings"]["value"].to_pylist() == [1.0, 3.0]

@@ -1,4 +1,4 @@
-"""`edgewater lake ...`: what it prints, and how it fails."""
+"""Tests for the output and the errors of `edgewater lake ...`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _run(*arguments: str) -> int:
 
 @pytest.fixture
 def directory(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A lake with two transactions, the second of a device with a hostile name."""
+    """Create a lake with two transactions. The second is from a device with control characters in its name."""
     folder = tmp_path_factory.mktemp("lakes") / "lake"
     with lake.open(folder, create=True) as here:
         for seq, device in enumerate(("pi4", "\x1b[2Jpi5")):
@@ -51,8 +51,9 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(folder)
 
 
-def test_query_as_a_table(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Aligned columns; control characters of a device's name are shown, not sent to the terminal."""
+def test_query_prints_an_aligned_table_with_control_characters_escaped(
+    directory: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert (
         _run("query", "--dir", directory, "SELECT device, count(*) AS n FROM readings GROUP BY 1 ORDER BY 1 DESC") == 0
     )
@@ -63,8 +64,7 @@ def test_query_as_a_table(directory: str, capsys: pytest.CaptureFixture[str]) ->
     assert "\x1b" not in out
 
 
-def test_query_as_csv_and_json(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Machine-readable, complete, to standard output."""
+def test_query_prints_csv_and_json_to_stdout(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     sql = "SELECT seq, count(*) AS n FROM readings GROUP BY 1 ORDER BY 1"
     assert _run("query", "--dir", directory, "--format", "csv", sql) == 0
     assert capsys.readouterr().out == '"seq","n"\n0,10\n1,10\n'
@@ -72,10 +72,9 @@ def test_query_as_csv_and_json(directory: str, capsys: pytest.CaptureFixture[str
     assert [json.loads(line)["n"] for line in capsys.readouterr().out.splitlines()] == [10, 10]
 
 
-def test_csv_and_json_for_eyes(
+def test_csv_and_json_on_a_terminal_escape_control_characters(
     directory: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a terminal everything is there too, with what it would obey escaped."""
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     for form in ("csv", "json"):
         assert _run("query", "--dir", directory, "--format", form, "SELECT DISTINCT device FROM readings") == 0
@@ -85,8 +84,7 @@ def test_csv_and_json_for_eyes(
         assert "\x1b" not in out
 
 
-def test_query_at_a_transaction(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """--at reads all tables as of then."""
+def test_query_at_reads_an_earlier_snapshot(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     sql = "SELECT count(*) AS n, (SELECT sum(count) FROM readings_1m) AS m FROM readings"
     assert _run("query", "--dir", directory, "--at", "1", "--format", "csv", sql) == 0
     assert capsys.readouterr().out.splitlines()[1] == "10,10"
@@ -98,8 +96,9 @@ def test_query_at_a_transaction(directory: str, capsys: pytest.CaptureFixture[st
     ("name", "options"),
     [("a.csv", []), ("a.json", []), ("a.jsonl", []), ("a.parquet", []), ("a.txt", []), ("a", ["--format", "csv"])],
 )
-def test_output_goes_to_a_file_whole(directory: str, tmp_path: Path, name: str, options: list[str]) -> None:
-    """The name tells the format; what was there is replaced; nothing else is left."""
+def test_output_replaces_the_file_in_the_format_of_its_extension(
+    directory: str, tmp_path: Path, name: str, options: list[str]
+) -> None:
     (tmp_path / name).write_text("old")
     assert _run("query", "--dir", directory, "FROM readings", "--output", str(tmp_path / name), *options) == 0
     assert os.listdir(tmp_path) == [name]
@@ -110,8 +109,7 @@ def test_output_goes_to_a_file_whole(directory: str, tmp_path: Path, name: str, 
         assert len(content.splitlines()) == (20 if name.startswith("a.json") else 22 if name == "a.txt" else 21)
 
 
-def test_output_that_fails_leaves_the_file_alone(directory: str, tmp_path: Path) -> None:
-    """A query that fails half way, a directory, a place that is not there, a full disk."""
+def test_failed_output_leaves_the_existing_file_unchanged(directory: str, tmp_path: Path) -> None:
     target = tmp_path / "a.csv"
     target.write_text("old")
     late = "SELECT (CASE WHEN range > 1000000 THEN 'x' ELSE '1' END)::INT FROM range(2000000)"
@@ -128,8 +126,7 @@ def test_output_that_fails_leaves_the_file_alone(directory: str, tmp_path: Path)
     assert Path("/dev/full").is_char_device()
 
 
-def test_output_follows_a_link(directory: str, tmp_path: Path) -> None:
-    """The file that the link names is replaced, the link stays."""
+def test_output_to_a_symlink_replaces_its_target(directory: str, tmp_path: Path) -> None:
     (tmp_path / "link.csv").symlink_to(tmp_path / "file.csv")
     assert _run("query", "--dir", directory, "SELECT 1 AS a", "--output", str(tmp_path / "link.csv")) == 0
     assert (tmp_path / "link.csv").is_symlink()
@@ -148,14 +145,12 @@ def test_output_follows_a_link(directory: str, tmp_path: Path) -> None:
         (["--timeout-s", "0"], "is not above 0"),
     ],
 )
-def test_options_that_do_not_go_together(directory: str, options: list[str], message: str) -> None:
-    """Each is one clear message."""
+def test_invalid_or_conflicting_query_options_are_rejected(directory: str, options: list[str], message: str) -> None:
     with pytest.raises(RejectError, match=message):
         _run("query", "--dir", directory, "SELECT 1", *options)
 
 
-def test_csv_for_a_spreadsheet(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Exact by default; with --spreadsheet no text is a formula."""
+def test_csv_escapes_formulas_only_with_spreadsheet(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     sql = "SELECT '=cmd()' AS s, -1 AS n"
     _run("query", "--dir", directory, "--format", "csv", sql)
     assert capsys.readouterr().out.splitlines()[1] == '"=cmd()",-1'
@@ -163,8 +158,7 @@ def test_csv_for_a_spreadsheet(directory: str, capsys: pytest.CaptureFixture[str
     assert capsys.readouterr().out.splitlines()[1] == '"\'=cmd()",-1'
 
 
-def test_a_long_answer_shows_its_first_rows(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """A thousand, and how many there are; more than a million are not counted."""
+def test_long_result_shows_its_first_rows_and_a_count(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     _run("query", "--dir", directory, "FROM range(5000)")
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == 1003
@@ -173,8 +167,7 @@ def test_a_long_answer_shows_its_first_rows(directory: str, capsys: pytest.Captu
     assert "(1,000 of more than 1,000,000 rows; " in capsys.readouterr().out
 
 
-def test_charts_are_drawn(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """One for each name, with its ends below."""
+def test_chart_draws_one_chart_per_name(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert _run("query", "--dir", directory, "--chart", "SELECT ts, name, value FROM readings WHERE seq = 0") == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "a"
@@ -186,8 +179,7 @@ def test_charts_are_drawn(directory: str, capsys: pytest.CaptureFixture[str]) ->
         _run("query", "--dir", directory, "--chart", "FROM range(2000000)")
 
 
-def test_tables_lists_versions_files_and_rows(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """One line a table, and the snapshot's transaction."""
+def test_tables_lists_rows_files_and_versions(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert _run("tables", "--dir", directory) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[2].split() == ["readings", "20", "2", "12", "2", "false"]
@@ -199,8 +191,9 @@ def test_tables_lists_versions_files_and_rows(directory: str, capsys: pytest.Cap
     ]  # fmt: skip
 
 
-def test_schema_has_types_folds_and_meanings(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Of raw tables, of partial aggregates by both names, of tables without rows yet."""
+def test_schema_lists_types_merge_functions_and_descriptions(
+    directory: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert _run("schema", "--dir", directory, "readings") == 0
     out = capsys.readouterr().out
     assert out.splitlines()[0].split() == ["column", "type", "meaning"]
@@ -223,22 +216,19 @@ def test_schema_has_types_folds_and_meanings(directory: str, capsys: pytest.Capt
 
 
 @pytest.mark.parametrize("name", sorted(KNOWN_TABLES))
-def test_every_column_of_a_known_table_has_a_meaning(name: str) -> None:
-    """What everybody may ask for is explained."""
+def test_every_column_of_a_built_in_table_has_a_description(name: str) -> None:
     columns = KNOWN_TABLES[name].names
     landed = {"device", "epoch", "seq", "row"} <= set(columns)
     assert [column for column in columns if not meaning(name, column, landed)] == []
 
 
-def test_columns_of_a_job_have_no_meaning_that_we_know() -> None:
-    """A table of a job may call anything `row`; a stream's table has where its rows came from."""
+def test_provenance_descriptions_apply_only_to_stream_tables() -> None:
     assert meaning("alerts", "row") == meaning("alerts", "level") == ""
     assert meaning("events", "row", landed=True) != ""
     assert meaning("events", "ts", landed=True) == "when it was, by the device's clock"
 
 
-def test_log_lists_records(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Decisions with what they change, leases, publications; the last ones where not all are asked for."""
+def test_log_lists_commits_leases_and_publications(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert _run("log", "--dir", directory) == 0
     out = capsys.readouterr().out
     assert "readings +10 rows, readings_1m +2 rows" in out
@@ -254,17 +244,15 @@ def test_log_lists_records(directory: str, capsys: pytest.CaptureFixture[str]) -
 @pytest.mark.parametrize(
     ("command", "more"), [("query", ["SELECT 1"]), ("tables", []), ("schema", ["t"]), ("status", []), ("log", [])]
 )
-def test_a_directory_without_a_lake_is_an_error(tmp_path: Path, command: str, more: list[str]) -> None:
-    """It names the directory and the next step, and nothing is made there."""
+def test_directory_without_a_lake_is_an_error_and_is_not_created(tmp_path: Path, command: str, more: list[str]) -> None:
     with pytest.raises(StopError, match=r"there is no lake in .*none \(it does not exist\); `edgewater up --dir"):
         _run(command, "--dir", str(tmp_path / "none"), *more)
     assert not (tmp_path / "none").exists()
 
 
-def test_the_directory_of_up_is_the_default(
+def test_default_directory_is_edgewater_data(
     directory: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Without --dir it is edgewater-data, with the lake in it."""
     monkeypatch.chdir(tmp_path)
     with pytest.raises(StopError, match="there is no lake in edgewater-data"):
         _run("tables")
@@ -274,10 +262,9 @@ def test_the_directory_of_up_is_the_default(
     assert "readings_1m" in capsys.readouterr().out
 
 
-def test_the_workers_lake_by_its_settings_comes_after_the_one_of_up(
+def test_workers_lake_setting_is_the_fallback_directory(
     directory: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """`edgewater-data` first: that is what runs here."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("EDGEWATER_WORKER__LAKE", directory)
     assert _run("tables") == 0
@@ -287,8 +274,7 @@ def test_the_workers_lake_by_its_settings_comes_after_the_one_of_up(
     assert capsys.readouterr().out == "snapshot at transaction 0\n"
 
 
-def test_an_empty_lake_has_no_tables_and_no_records(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Nothing is no error."""
+def test_empty_lake_lists_no_tables_or_records_and_exits_0(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     lake.open(tmp_path, create=True)
     assert _run("tables", "--dir", str(tmp_path)) == 0
     assert capsys.readouterr().out == "snapshot at transaction 0\n"
@@ -296,16 +282,14 @@ def test_an_empty_lake_has_no_tables_and_no_records(tmp_path: Path, capsys: pyte
     assert capsys.readouterr().out == "no records\n"
 
 
-def test_bad_sql_is_one_message(directory: str) -> None:
-    """What is wrong, without control characters that the SQL had."""
+def test_invalid_sql_gives_one_message_without_control_characters(directory: str) -> None:
     with pytest.raises(RejectError) as raised:
         _run("query", "--dir", directory, "SELECT '\x1b[2J' FROM nowhere")
     assert str(raised.value).startswith("the query failed: there is no table nowhere")
     assert "\x1b" not in str(raised.value)
 
 
-def test_help_needs_no_library_of_the_lake() -> None:
-    """Where pyarrow, deltalake and duckdb are not installed the command still describes itself."""
+def test_help_works_without_pyarrow_deltalake_and_duckdb() -> None:
     script = (
         "import sys\nfor name in ('pyarrow', 'deltalake', 'duckdb'): sys.modules[name] = None\n"
         "import argparse\nfrom lake.cli.commands import add_commands\n"
@@ -317,10 +301,9 @@ def test_help_needs_no_library_of_the_lake() -> None:
     assert "run a SQL query" in result.stdout
 
 
-def test_upkeep_that_fails_tries_again_after_a_pause(
+def test_maintain_reports_a_failure_and_retries_after_a_delay(
     directory: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A store that does not answer is told, and not asked without end."""
     pauses: list[float] = []
 
     def failing(_maintenance: Maintenance, _rest: object) -> str:

@@ -1,4 +1,4 @@
-"""`edgewater dead-letters`: what could not land, found again and shown safely."""
+"""Tests for `edgewater dead-letters list` and `show`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _run(*arguments: str) -> int:
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A directory of `up` with a lake that has four dead letters."""
+    """Create a data directory whose lake has four dead letters."""
     folder = tmp_path_factory.mktemp("up")
     landed_lake(folder / "lake")
     return str(folder)
@@ -44,8 +44,7 @@ def _ids(directory: str, capsys: pytest.CaptureFixture[str], *options: str) -> l
     return [json.loads(line)["id"] for line in capsys.readouterr().out.splitlines()]
 
 
-def test_list_is_newest_first_with_ids(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Where each was; two of one record have different ids."""
+def test_list_is_newest_first_with_unique_ids(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert _ids(directory, capsys) == [
         "pi6/3/1", "zigbee2mqtt/x/0/9", "edgewater.batches/0/7#2", "edgewater.batches/0/7",
     ]  # fmt: skip
@@ -62,21 +61,23 @@ def test_list_is_newest_first_with_ids(directory: str, capsys: pytest.CaptureFix
         (["--limit", "1"], 1),
     ],
 )
-def test_list_chooses(directory: str, capsys: pytest.CaptureFixture[str], options: list[str], count: int) -> None:
-    """By device, job, time, number."""
+def test_list_filters_by_device_job_time_and_limit(
+    directory: str, capsys: pytest.CaptureFixture[str], options: list[str], count: int
+) -> None:
     assert len(_ids(directory, capsys, *options)) == count
 
 
 @pytest.mark.parametrize("limit", ["0", "-1", "x", "9" * 30])
-def test_a_list_of_none_is_refused(directory: str, capsys: pytest.CaptureFixture[str], limit: str) -> None:
-    """It would read as if all had landed."""
+def test_list_rejects_a_limit_of_0(directory: str, capsys: pytest.CaptureFixture[str], limit: str) -> None:
+    """An empty list would suggest that there are no dead letters."""
     with pytest.raises(SystemExit):
         _run("list", "--dir", directory, "--limit", limit)
     assert "give 1 or more" in capsys.readouterr().err
 
 
-def test_list_for_people(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """The first line of each reason; columns that nobody filled are not there; what is left out is said."""
+def test_list_table_shows_first_lines_of_reasons_and_omits_empty_columns(
+    directory: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert _run("list", "--dir", directory, "--limit", "3") == 0
     out = capsys.readouterr().out
     assert out.splitlines()[0].split() == ["id", "time", "reason", "device", "job", "place"]
@@ -90,15 +91,15 @@ def test_list_for_people(directory: str, capsys: pytest.CaptureFixture[str]) -> 
     assert capsys.readouterr().out == "no dead letters match\n"
 
 
-def test_an_empty_lake_has_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Which is good news, and no error."""
+def test_list_of_an_empty_lake_exits_0(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     lake.open(tmp_path, create=True)
     assert _run("list", "--dir", str(tmp_path)) == 0
     assert capsys.readouterr().out == "no dead letters\n"
 
 
-def test_show_has_the_whole_reason_and_the_payload(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """The traceback line by line; a payload that is no text in hexadecimal, of which a part; nothing is obeyed."""
+def test_show_prints_the_full_reason_and_a_hex_dump_of_a_binary_payload(
+    directory: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert _run("show", "--dir", directory, "edgewater.batches/0/7#2") == 0
     out = capsys.readouterr().out
     assert "job       alerts" in out
@@ -110,8 +111,7 @@ def test_show_has_the_whole_reason_and_the_payload(directory: str, capsys: pytes
     assert "\x1b" not in out
 
 
-def test_show_prints_text_as_text(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """A line of a file, a JSON object; nothing where there is nothing."""
+def test_show_prints_a_text_payload_as_text(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     _run("show", "--dir", directory, "pi6/3/1")
     out = capsys.readouterr().out
     assert "  Zeile 17;grün\n" in out
@@ -122,8 +122,7 @@ def test_show_prints_text_as_text(directory: str, capsys: pytest.CaptureFixture[
     assert "payload, 0 bytes\n  (empty)\n" in capsys.readouterr().out
 
 
-def test_show_for_programs(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """All of it as JSON, the payload in base64."""
+def test_show_json_has_the_payload_in_base64(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     _run("show", "--dir", directory, "--json", "edgewater.batches/0/7#2")
     letter = json.loads(capsys.readouterr().out)
     assert base64.b64decode(letter["payload"]) == b"\xed\x47\x00\x1b[2J" * 1000
@@ -132,20 +131,17 @@ def test_show_for_programs(directory: str, capsys: pytest.CaptureFixture[str]) -
 
 
 @pytest.mark.parametrize("wrong", ["nothing", "edgewater.batches/0/7#3", "edgewater.batches/0/7#x", "' OR 1=1 --", ""])
-def test_an_id_that_is_not_there(directory: str, wrong: str) -> None:
-    """The error says how to find ids."""
+def test_show_of_an_unknown_id_says_how_to_list_ids(directory: str, wrong: str) -> None:
     with pytest.raises(RejectError, match=r"there is no dead letter .*`edgewater dead-letters list` shows their ids"):
         _run("show", "--dir", directory, wrong)
 
 
-def test_a_directory_without_a_lake(tmp_path: Path) -> None:
-    """The error names it and the next step."""
+def test_directory_without_a_lake_is_an_error_with_advice(tmp_path: Path) -> None:
     with pytest.raises(StopError, match=r"there is no lake in .*`edgewater up --dir"):
         _run("list", "--dir", str(tmp_path))
 
 
-def test_since_is_a_moment_or_how_long_ago() -> None:
-    """Both, and an error that shows both."""
+def test_since_accepts_a_time_or_an_age() -> None:
     now = datetime(2026, 1, 2, tzinfo=UTC)
     assert parsed_since("2h", now) == now - timedelta(hours=2)
     assert parsed_since("30min", now) == parsed_since("30 min ago", now) == now - timedelta(minutes=30)
@@ -172,8 +168,7 @@ def test_since_is_a_moment_or_how_long_ago() -> None:
         (b"\xff" * 17, [f"00000000  {'ff ' * 15}ff  {'.' * 16}", f"00000010  ff{' ' * 47}."]),
     ],
 )  # fmt: skip
-def test_payloads_are_text_or_hexadecimal(payload: bytes | None, lines: list[str]) -> None:
-    """Text only when every letter may be shown; a letter cut at the end makes no bytes of the rest."""
+def test_payload_is_text_only_if_every_character_is_printable(payload: bytes | None, lines: list[str]) -> None:
     assert payload_lines(payload) == lines
 
 
@@ -187,8 +182,7 @@ def _message(damage: int = 0) -> bytes:
     return content[:-damage] if damage else content
 
 
-def test_a_message_of_a_device_is_shown_as_its_rows() -> None:
-    """Whose it is and the first of its rows; nothing in it is obeyed."""
+def test_batch_payload_is_previewed_as_header_and_rows() -> None:
     lines = message_lines(_message())
     assert lines is not None
     assert lines[:5] == ["message   batch", "device    pi4", "stream    doors", "function  d", "rows      12"]
@@ -197,8 +191,7 @@ def test_a_message_of_a_device_is_shown_as_its_rows() -> None:
     assert lines[-1] == "(the first 10 of 12 rows)"
 
 
-def test_a_message_that_is_damaged_or_has_no_rows() -> None:
-    """What its header says, and why there are no rows; without a header there is nothing to say."""
+def test_preview_of_a_damaged_or_rowless_message_shows_its_header() -> None:
     damaged = message_lines(_message(damage=1))
     assert damaged is not None
     assert damaged[2] == "stream    doors"

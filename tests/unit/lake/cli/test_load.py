@@ -1,4 +1,4 @@
-"""A table of a person's own from a file."""
+"""Tests for `edgewater lake load`, which creates a table from a file."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _load(folder: Path, *arguments: str) -> int:
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """A lake with readings."""
+    """Create a lake with readings."""
     with lake.open(tmp_path, create=True) as here:
         here.commit({"readings": readings(3)})
     return tmp_path
@@ -33,8 +33,9 @@ def folder(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     "text", ["device,limit_c\npi4,74.5\n", "device;limit_c\npi4;74,5\n", "device\tlimit_c\npi4\t74.5\n"]
 )
-def test_a_csv_of_any_dialect_is_joined(folder: Path, text: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Numbers are numbers, also with a decimal comma."""
+def test_load_detects_the_csv_delimiter_and_decimal_comma(
+    folder: Path, text: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = folder / "boilers.csv"
     file.write_text(text)
     assert _load(folder, "boilers", str(file)) == 0
@@ -44,8 +45,7 @@ def test_a_csv_of_any_dialect_is_joined(folder: Path, text: str, capsys: pytest.
     assert found.dicts() == [{"limit_c": 74.5}]
 
 
-def test_a_table_is_replaced_only_when_that_is_said(folder: Path) -> None:
-    """And what devices sent never."""
+def test_load_overwrites_only_with_replace_and_never_device_data(folder: Path) -> None:
     file = folder / "sites.parquet"
     pyarrow.parquet.write_table(pa.table({"device": ["pi4"], "site": ["north"]}), file)
     assert _load(folder, "sites", str(file)) == 0
@@ -58,8 +58,7 @@ def test_a_table_is_replaced_only_when_that_is_said(folder: Path) -> None:
         assert (here.snapshot().query("SELECT count(*) AS n FROM readings").dicts()) == [{"n": 3}]
 
 
-def test_what_is_no_table_is_an_error_with_its_file(folder: Path) -> None:
-    """One that is not there, and one whose lines differ."""
+def test_load_of_a_missing_or_malformed_file_names_the_file(folder: Path) -> None:
     with pytest.raises(StopError, match=r"cannot read nix\.csv"):
         _load(folder, "nix", "nix.csv")
     (folder / "odd.csv").write_text("a,b\n1\n1,2,3\n")

@@ -1,4 +1,4 @@
-"""`edgewater lake show N`: what a transaction changed, what became of it, and what is no transaction."""
+"""Tests for `edgewater lake show N`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def _rows(*numbers: int) -> pa.Table:
 
 @pytest.fixture
 def here(tmp_path: Path) -> lake.Lake:
-    """A lake with three rows in a table."""
+    """Create a lake with a table of three rows."""
     here = lake.open(tmp_path / "lake", create=True)
     here.commit({"a": _rows(1, 2, 3)})
     here.close()
@@ -35,8 +35,9 @@ def _shown(here: lake.Lake, number: int, capsys: pytest.CaptureFixture[str]) -> 
     return found
 
 
-def test_files_rows_partitions_and_the_publication(here: lake.Lake, capsys: pytest.CaptureFixture[str]) -> None:
-    """By table, added and removed; where each partition stands; the record that made it visible."""
+def test_show_lists_files_rows_positions_and_the_publication(
+    here: lake.Lake, capsys: pytest.CaptureFixture[str]
+) -> None:
     with here.transaction() as t:
         t.overwrite("a", _rows(7), where="n < 3")
         t.append("b", _rows(1, 2))
@@ -63,15 +64,16 @@ def test_files_rows_partitions_and_the_publication(here: lake.Lake, capsys: pyte
     assert (shown["job"], shown["partition"], shown["offset"], shown["state bytes"]) == ("j", 3, 42, 20_000)
 
 
-def test_what_waits_and_what_is_void(here: lake.Lake, capsys: pytest.CaptureFixture[str]) -> None:
-    """Decided and not visible yet; in the log and without effect, with the reason."""
+def test_show_reports_unpublished_and_rejected_transactions(
+    here: lake.Lake, capsys: pytest.CaptureFixture[str]
+) -> None:
     number = here._commits.commit(here._commits.prepare({"a": _rows(4)}))
     assert _shown(here, number, capsys)["published"] is None
     _run("show", str(number), "--dir", here.location)
     assert capsys.readouterr().out.endswith("committed, but not visible yet\n")
     here._commits.publish()
     here.close()
-    # A record that counted when its writer looked, and not when it was created: somebody else was faster.
+    # This record was valid when its writer checked, but another writer got in first.
     prepared = here._commits.prepare({"a": _rows(5)})
     here._commits._coordinator.give_up(prepared.decision.staging)
     with pytest.raises(AbortedError):
@@ -84,8 +86,7 @@ def test_what_waits_and_what_is_void(here: lake.Lake, capsys: pytest.CaptureFixt
     assert capsys.readouterr().out.endswith("rejected (aborted): it had already been aborted\n")
 
 
-def test_what_is_no_transaction_is_told(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another record, not there yet, never, cleaned away."""
+def test_show_explains_why_a_number_is_not_a_transaction(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(RejectError, match="record 2 is not a transaction but a lease; `edgewater lake log` lists all"):
         _run("show", "2", "--dir", here.location)
     with pytest.raises(RejectError, match="there is no transaction 99 yet, the last record is 4"):
@@ -99,8 +100,9 @@ def test_what_is_no_transaction_is_told(here: lake.Lake, monkeypatch: pytest.Mon
         _run("show", "1", "--dir", here.location)
 
 
-def test_rows_of_files_from_before_the_log(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a removed file held is known by the snapshot before, when its own record is cleaned."""
+def test_row_counts_of_old_removed_files_come_from_the_previous_snapshot(
+    here: lake.Lake, monkeypatch: pytest.MonkeyPatch
+) -> None:
     from lake.cli.show import described
 
     monkeypatch.setattr(checkpoint, "RECORDS_BETWEEN_MIN", 2)

@@ -1,4 +1,4 @@
-"""The doctor: all is well with a good lake, and each thing that can be wrong is found, and mended if it can be."""
+"""Tests that the lake doctor passes a healthy lake, finds each kind of problem, and repairs those that it can."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from deltalake import DeltaTable, write_deltalake
 
 import lake
 from edgewater.text.doctor_findings import Finding
-from lake.doctor import log_checks
 from lake.doctor.log_checks import STAGED_S
 from lake.doctor.table_checks import table_findings
 from lake.stores import paths
@@ -38,7 +37,7 @@ def _link(origin: int, state: bytes = STATE) -> Link:
 
 @pytest.fixture
 def here(tmp_path: Path) -> lake.Lake:
-    """Two tables of two files each, a chain whose state is a file."""
+    """Create a lake with two tables of two files each, and a consumer position whose state is in a file."""
     here = lake.open(tmp_path / "lake", create=True)
     for seq in (1, 2):
         here.commit({"readings": readings(10, seq=seq), "other": pa.table({"n": [seq]})})
@@ -52,14 +51,14 @@ def _root(here: lake.Lake) -> Path:
 
 
 def _found(here: lake.Lake, *, deep: bool = False) -> dict[str, str]:
-    """Check and subject -> evidence."""
+    """Return the evidence of each finding, by check and subject."""
     examination = here._commits.examine(patience_s=0, deep=deep)
     assert examination.mended == []
     return {f"{each.check} {each.subject}": each.evidence for each in examination.findings}
 
 
 def _mended(here: lake.Lake) -> list[str]:
-    """What `mend` mends, when nothing is left."""
+    """Repair the lake, assert that no problem remains, and return what was repaired."""
     examination = here._commits.examine(patience_s=0, mend=True)
     assert examination.findings == []
     assert here._commits.examine(patience_s=0).findings == []
@@ -74,15 +73,13 @@ def _older(path: Path, seconds: float) -> None:
     os.utime(path, (time.time() - seconds,) * 2)
 
 
-def test_a_good_lake_is_well(here: lake.Lake, tmp_path: Path) -> None:
-    """Also read to the last value, also an empty one; what it looked at is told."""
+def test_healthy_or_empty_lake_has_no_findings(here: lake.Lake, tmp_path: Path) -> None:
     assert here._commits.examine(deep=True).looked == {"tables": 2, "files": 4, "transaction": 6}
     assert _found(here, deep=True) == {}
     assert _found(lake.open(tmp_path / "empty", create=True)) == {}
 
 
-def test_decided_transactions_that_wait_are_applied(here: lake.Lake) -> None:
-    """Nobody made them visible: found, and rolled forward."""
+def test_unpublished_transactions_are_found_and_published(here: lake.Lake) -> None:
     number = here._commits.commit(here._commits.prepare({"readings": readings(10, seq=3)}))
     evidence = _found(here)["transactions waiting"]
     assert f"1 committed, from {number} to {number}, the oldest at 20" in evidence
@@ -91,8 +88,9 @@ def test_decided_transactions_that_wait_are_applied(here: lake.Lake) -> None:
     assert here.snapshot().rows("readings") == 30
 
 
-def test_a_transaction_that_is_half_applied_is_finished(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One table has it, the other has not, and it is not published: the tables are not wrong, it waits."""
+def test_half_applied_transaction_is_reported_as_unpublished_and_completed(
+    here: lake.Lake, monkeypatch: pytest.MonkeyPatch
+) -> None:
     number = here._commits.commit(
         here._commits.prepare({"readings": readings(10, seq=3), "other": pa.table({"n": [3]})})
     )
@@ -107,8 +105,7 @@ def test_a_transaction_that_is_half_applied_is_finished(here: lake.Lake, monkeyp
     assert (here.snapshot().rows("readings"), here.snapshot().rows("other")) == (30, 3)
 
 
-def test_a_running_applier_gets_time(here: lake.Lake) -> None:
-    """What is decided a moment ago is no finding when somebody applies it."""
+def test_transaction_published_within_the_timeout_is_not_reported(here: lake.Lake) -> None:
     number = here._commits.commit(here._commits.prepare({"readings": readings(10, seq=3)}))
     looks = 0
     view = here._commits._coordinator.view
@@ -125,8 +122,7 @@ def test_a_running_applier_gets_time(here: lake.Lake) -> None:
     assert here.snapshot().transaction == number
 
 
-def test_an_applier_that_does_not_move_is_told(here: lake.Lake) -> None:
-    """Its lease, its process, and since when it showed no sign of life."""
+def test_stalled_lease_holder_is_named_in_the_finding(here: lake.Lake) -> None:
     other = lake.open(here.location)
     other._commits.publish()
     other.commit({"other": pa.table({"n": [3]})})  # it holds the lease from here on
@@ -135,8 +131,7 @@ def test_an_applier_that_does_not_move_is_told(here: lake.Lake) -> None:
     assert f"of process {os.getpid()}, last sign of life 0 s ago" in evidence or "sign of life 1 s ago" in evidence
 
 
-def test_a_lease_of_a_dead_process_is_given_back(here: lake.Lake) -> None:
-    """The process is of this very machine, and runs no more."""
+def test_lease_of_a_dead_process_is_released(here: lake.Lake) -> None:
     coordinator = here._commits._coordinator
     with coordinator._log_lock:
         state = coordinator._log.refresh().lease
@@ -151,8 +146,7 @@ def test_a_lease_of_a_dead_process_is_given_back(here: lake.Lake) -> None:
     assert _mended(here) == ["lease holder"]
 
 
-def test_a_delta_log_that_is_behind_is_found(here: lake.Lake) -> None:
-    """Its last version is gone: only a copy has it."""
+def test_delta_log_behind_the_published_version_is_found_but_not_repaired(here: lake.Lake) -> None:
     (_root(here) / "tables/readings/_delta_log" / f"{1:020d}.json").rename(_root(here) / "saved")
     (_root(here) / "tables/other/_delta_log" / f"{2:020d}.json").unlink()
     found = _found(here)
@@ -162,8 +156,7 @@ def test_a_delta_log_that_is_behind_is_found(here: lake.Lake) -> None:
     assert (len(examination.findings), examination.mended) == (len(found), [])
 
 
-def test_a_delta_log_that_somebody_else_writes_is_found(here: lake.Lake) -> None:
-    """It is ahead of what is published; which versions, and by what."""
+def test_delta_commit_by_another_program_is_found(here: lake.Lake) -> None:
     write_deltalake(str(_root(here) / "tables/other"), pa.table({"n": [7]}), mode="append")
     evidence = _found(here)["tables other ahead"]
     assert "the Delta log of other has version 3, published is 2: another program wrote it" in evidence
@@ -174,8 +167,7 @@ def test_a_delta_log_that_somebody_else_writes_is_found(here: lake.Lake) -> None
     assert here._commits.examine(patience_s=0, mend=True).mended == []
 
 
-def test_a_busy_writer_is_nothing_wrong(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It commits after each time that the doctor has asked the log, before it looks at the tables."""
+def test_concurrent_commits_are_not_reported_as_problems(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     seqs = iter(range(3, 9))
 
     def looked_late(*arguments: Any, **options: Any) -> Iterator[Finding]:
@@ -183,14 +175,13 @@ def test_a_busy_writer_is_nothing_wrong(here: lake.Lake, monkeypatch: pytest.Mon
             writer.commit({"readings": readings(10, seq=next(seqs))})
         return table_findings(*arguments, **options)
 
-    monkeypatch.setattr(log_checks, "table_findings", looked_late)
+    monkeypatch.setattr("lake.doctor.log_checks.table_findings", looked_late)
     assert _found(here) == {}
     next(_root(here).glob("tables/other/*.parquet")).unlink()
     assert len(_found(here)) == 1
 
 
-def test_a_version_with_other_files_is_found(here: lake.Lake) -> None:
-    """Somebody replaced a commit of the Delta log: the lake's log says what belongs into it."""
+def test_delta_version_with_a_different_file_list_is_found(here: lake.Lake) -> None:
     commit = _root(here) / "tables/other/_delta_log" / f"{2:020d}.json"
     lines = [line for line in commit.read_text().splitlines() if '"add"' not in line]
     commit.write_text("\n".join(lines))
@@ -198,8 +189,7 @@ def test_a_version_with_other_files_is_found(here: lake.Lake) -> None:
     assert "version 2 of other lacks 1 file that the transaction log has" in evidence
 
 
-def test_files_that_are_missing_or_cut_are_found(here: lake.Lake) -> None:
-    """By name and size; of decisions that wait too."""
+def test_missing_and_truncated_data_files_are_found(here: lake.Lake) -> None:
     _data_file(here).unlink()
     cut = _data_file(here, "other")
     cut.write_bytes(cut.read_bytes()[:-1])
@@ -215,8 +205,7 @@ def test_files_that_are_missing_or_cut_are_found(here: lake.Lake) -> None:
     assert f"1 live file of other with the wrong size: {cut.name} ({size} bytes, not {size + 1})" in evidence
 
 
-def test_files_with_other_content_are_found_by_reading(here: lake.Lake) -> None:
-    """The size is right, the content is not: --deep sees it."""
+def test_corrupt_file_of_the_right_size_is_found_only_by_deep_check(here: lake.Lake) -> None:
     path = _data_file(here)
     content = bytearray(path.read_bytes())
     middle = len(content) // 3
@@ -226,8 +215,7 @@ def test_files_with_other_content_are_found_by_reading(here: lake.Lake) -> None:
     assert path.name in _found(here, deep=True)["files readings content"]
 
 
-def test_states_that_are_missing_or_damaged_are_found(here: lake.Lake) -> None:
-    """A chain cannot go on without its state."""
+def test_missing_and_damaged_job_states_are_found(here: lake.Lake) -> None:
     (path,) = (_root(here) / "states").iterdir()
     content = path.read_bytes()
     name = f"states/{path.name}"
@@ -243,8 +231,8 @@ def test_states_that_are_missing_or_damaged_are_found(here: lake.Lake) -> None:
     assert _found(here)[f"states j/0 {name}"].endswith("is missing")
 
 
-def test_what_was_staged_and_given_up_is_deleted(here: lake.Lake) -> None:
-    """A kill between the abort and the deleting left it."""
+def test_files_of_an_aborted_transaction_are_deleted(here: lake.Lake) -> None:
+    """A crash between the abort and the deletion leaves such files."""
     prepared = here._commits.prepare({"readings": readings(10, seq=3)}, [_link(6)])
     assert here._commits._coordinator.give_up(prepared.decision.staging)
     evidence = _found(here)["staged given up"]
@@ -253,8 +241,7 @@ def test_what_was_staged_and_given_up_is_deleted(here: lake.Lake) -> None:
     assert not list(_root(here).rglob(f"{prepared.decision.staging}*"))
 
 
-def test_what_was_staged_long_ago_is_given_up_first(here: lake.Lake) -> None:
-    """A young one may be decided yet; an old one is ruled out by a record, then deleted; its writer stages again."""
+def test_stale_staged_transaction_is_aborted_and_deleted_but_a_recent_one_is_kept(here: lake.Lake) -> None:
     young = here._commits.prepare({"readings": readings(10, seq=3)})
     old = here._commits.prepare({"readings": readings(10, seq=4)})
     for path in _root(here).rglob(f"{old.decision.staging}*"):
@@ -268,8 +255,7 @@ def test_what_was_staged_long_ago_is_given_up_first(here: lake.Lake) -> None:
     assert here._commits.commit(young)
 
 
-def test_temporary_files_are_deleted_when_they_are_old(here: lake.Lake) -> None:
-    """Of records, and of commits of Delta logs."""
+def test_only_old_temporary_files_are_deleted(here: lake.Lake) -> None:
     old = [
         _root(here) / paths.STAGING / ("1" * 32),
         _root(here) / "tables/other/_delta_log" / "00000000000000000001.json#1",

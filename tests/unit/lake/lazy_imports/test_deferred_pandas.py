@@ -1,4 +1,4 @@
-"""pandas costs half a second, so that our own processes load it only for who asks."""
+"""Tests that pandas, which takes half a second to import, is loaded only on request."""
 
 import subprocess
 import sys
@@ -28,14 +28,12 @@ print(pyarrow.array(frame["v"]).null_count, pyarrow.table(frame).column("v").nul
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["import", "to_pandas"])
-def test_pyarrow_knows_pandas_from_its_first_use_on(way):
-    """A missing value of a DataFrame is null then, as in any other process."""
+def test_pyarrow_detects_pandas_once_it_is_imported(way):
     said = subprocess.run([sys.executable, "-c", _PROGRAM, way], capture_output=True, text=True, check=True).stdout
     assert said.split() == ["False", "1", "1"]
 
 
-def test_a_query_loads_no_pandas(tmp_path):
-    """Nor does what it imports."""
+def test_query_does_not_import_pandas(tmp_path):
     with lake.open(tmp_path, create=True) as here, here.transaction() as change:
         change.append("t", pa.table({"n": [1]}))
     program = f"""

@@ -1,4 +1,4 @@
-"""A question from the command line loads only what it needs."""
+"""Tests that a query on the command line imports only what it needs."""
 
 import subprocess
 import sys
@@ -28,19 +28,17 @@ _QUESTION = ["query", "SELECT ts, value, [name] FROM readings"]
         ["devices"],
     ],
 )
-def test_a_question_needs_no_numpy(tmp_path, words):
-    """Whatever its answer becomes."""
+def test_query_does_not_import_numpy_for_any_output_format(tmp_path, words):
     assert _loaded(tmp_path, words)[0] == "None True"
 
 
 @pytest.mark.parametrize("words", [_QUESTION, ["status"]])
-def test_a_short_answer_needs_no_library_that_is_slow_to_load(tmp_path, words):
-    """Together they take as long as the question; the lake's log tells which files the tables have."""
+def test_short_query_imports_no_slow_library(tmp_path, words):
     assert _loaded(tmp_path, words) == ["None True", ""]
 
 
 def _loaded(folder, words):
-    """The last lines of the program, run with `words` on a stack in `folder`."""
+    """Run the command with `words` on the lake in `folder`, and return the last lines of its output."""
     (folder / "run").mkdir()
     with lake.open(folder / "lake", create=True) as here:
         here.commit({"readings": readings(10)})

@@ -1,4 +1,4 @@
-"""`edgewater jobs`: new, check, and what run refuses before it starts anything."""
+"""Tests for `edgewater jobs new` and `check`, and for the startup of `run`."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from stream_jobs.worker.settings import WorkerSettings
 
 
 @pytest.mark.slow
-def test_new_writes_a_job_and_a_test_that_passes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Both files work as they are, and are not written over."""
+def test_new_writes_a_job_and_a_passing_test_without_overwriting(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["jobs", "new", "alarms", "--dir", str(tmp_path)]) == 0
     assert "python -m pytest" in capsys.readouterr().out
     run = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_alarms.py"]
@@ -31,21 +32,20 @@ def test_new_writes_a_job_and_a_test_that_passes(tmp_path: Path, capsys: pytest.
 
 
 @pytest.mark.parametrize("name", ["readings", "a-b", "1a", "class", "json", "../x", ""])
-def test_new_refuses_names_that_no_job_can_have(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Nothing is written."""
+def test_new_rejects_invalid_names_and_writes_nothing(
+    name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["jobs", "new", name, "--dir", str(tmp_path)]) == 1
     assert "a job cannot be named" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []
 
 
-def test_new_needs_its_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The error names the file."""
+def test_new_fails_if_the_directory_is_missing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["jobs", "new", "alarms", "--dir", str(tmp_path / "none")]) == 1
     assert "alarms.py cannot be written: No such file or directory" in capsys.readouterr().err
 
 
-def test_check_lists_what_a_job_does(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Steps with stream, tables and line; the columns of each stream, where they are declared."""
+def test_check_lists_steps_tables_and_streams(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "house.py"
     path.write_text(
         "from stream_jobs import Job\n"
@@ -66,8 +66,9 @@ def test_check_lists_what_a_job_does(tmp_path: Path, capsys: pytest.CaptureFixtu
     ]
 
 
-def test_check_fails_with_the_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """As the worker would, without a traceback."""
+def test_check_reports_the_line_of_an_error_without_a_traceback(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = tmp_path / "broken.py"
     path.write_text("import nothing_of_that_name\n")
     assert main(["jobs", "check", str(path)]) == 1
@@ -76,8 +77,7 @@ def test_check_fails_with_the_line(tmp_path: Path, capsys: pytest.CaptureFixture
     assert "Traceback" not in error
 
 
-def test_run_finds_lake_and_log_of_a_stack(tmp_path: Path) -> None:
-    """`--dir` of `edgewater up`: its lake, its status files, and the log's port; what is given is taken."""
+def test_run_finds_the_lake_and_log_in_a_data_directory(tmp_path: Path) -> None:
     (tmp_path / "lake").mkdir()
     (tmp_path / "lake" / "lake.json").touch()
     (tmp_path / "run").mkdir()
@@ -95,8 +95,8 @@ def test_run_finds_lake_and_log_of_a_stack(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("arguments", [["jobs", "run", "a.py", "--dir", "nowhere"], ["jobs", "run", "a.py"]])
-def test_run_without_a_lake_is_refused(arguments: list[str], tmp_path: Path) -> None:
-    """In a process of its own, since a worker ends the process."""
+def test_run_without_a_lake_exits_1(arguments: list[str], tmp_path: Path) -> None:
+    """This runs in a subprocess, because a worker exits its process."""
     run = [sys.executable, "-m", "edgewater.cli.main", *arguments]
     found = subprocess.run(run, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert found.returncode == 1

@@ -1,4 +1,4 @@
-"""`edgewater mapping check` and `presets`: what a message becomes, shown without starting anything."""
+"""Tests for `edgewater mapping check` and `presets`, which start no service."""
 
 from __future__ import annotations
 
@@ -28,14 +28,13 @@ columns = { action = "string", at = { type = "timestamp", field = "last_seen" } 
 
 @pytest.fixture
 def config(tmp_path: Path) -> Path:
-    """A settings file with two mappings of one topic."""
+    """Write a settings file with two mappings for the same topic."""
     path = tmp_path / "edgewater.toml"
     path.write_text(CONFIG)
     return path
 
 
-def test_check_shows_the_rows_of_each_mapping(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Both mappings of the topic, in a table, with a word about the time of receipt."""
+def test_check_shows_the_rows_of_each_matching_mapping(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
     payload = '{"temperature":21.5,"action":"single"}'
     assert main(["mapping", "check", "--config", str(config), "--topic", "zigbee2mqtt/a", "--payload", payload]) == 0
     out = capsys.readouterr().out
@@ -46,8 +45,7 @@ def test_check_shows_the_rows_of_each_mapping(config: Path, capsys: pytest.Captu
     assert "ts is the time of receipt" in out
 
 
-def test_check_shows_rows_as_json(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """One object a line, times in ISO 8601 to the microsecond."""
+def test_check_prints_json_with_microsecond_times(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
     payload = '{"action":"single","last_seen":"2026-01-02T03:04:05.000006Z"}'
     at = {"device": "a", "ts": "2026-01-02T03:04:05.000006+00:00"}
     arguments = ["--config", str(config), "--topic", "zigbee2mqtt/a", "--payload", payload, "--json"]
@@ -67,18 +65,16 @@ def test_check_shows_rows_as_json(config: Path, capsys: pytest.CaptureFixture[st
         ("tele/a", "{}", 1, "no mapping matches the topic tele/a; there are zigbee (zigbee2mqtt/#)"),
     ],
 )
-def test_check_says_why_there_are_no_rows(
+def test_check_explains_why_a_message_gives_no_rows(
     config: Path, capsys: pytest.CaptureFixture[str], topic: str, payload: str, status: int, words: str
 ) -> None:
-    """A dead letter and a topic that nobody takes fail; what is passed over does not."""
     arguments = ["--config", str(config), "--topic", topic, "--payload", payload]
     assert main(["mapping", "check", *arguments]) == status
     captured = capsys.readouterr()
     assert words in captured.out + captured.err
 
 
-def test_check_names_the_line_of_a_mistake(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """File, line and the nearest name, without a traceback; a payload without topic is refused."""
+def test_settings_errors_name_the_line_and_suggest_a_fix(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mapping", "check", "--config", str(config), "--payload", "1"]) == 1
     assert "--payload needs its --topic" in capsys.readouterr().err
     config.write_text(CONFIG.replace('"zigbee"\npreset', '"zigbee"\npresset'))
@@ -86,8 +82,7 @@ def test_check_names_the_line_of_a_mistake(config: Path, capsys: pytest.CaptureF
     assert capsys.readouterr().err == f"edgewater: {config}:4: there is no key 'presset'; did you mean preset?\n"
 
 
-def test_the_example_is_right(capsys: pytest.CaptureFixture[str]) -> None:
-    """examples/zigbee.toml has four mappings, each of which is read."""
+def test_zigbee_example_is_valid(capsys: pytest.CaptureFixture[str]) -> None:
     config = ROOT / "examples" / "zigbee.toml"
     assert main(["mapping", "check", "--config", str(config)]) == 0
     assert len(capsys.readouterr().out.splitlines()) == 4
@@ -101,8 +96,7 @@ def test_the_example_is_right(capsys: pytest.CaptureFixture[str]) -> None:
     ]
 
 
-def test_presets_explains_every_preset_and_key(capsys: pytest.CaptureFixture[str]) -> None:
-    """The ready mappings, then the keys."""
+def test_presets_lists_every_preset_and_key(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mapping", "presets"]) == 0
     mappings, _, keys = capsys.readouterr().out.partition("keys of a [[mappings]] table:")
     for name, preset in PRESETS.items():
@@ -113,8 +107,7 @@ def test_presets_explains_every_preset_and_key(capsys: pytest.CaptureFixture[str
         assert re.search(rf"^ +{name} +{kind} +{re.escape(meaning)}$", keys, re.MULTILINE)
 
 
-def test_a_wrong_broker_url_or_setting_is_one_line(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """What was written, and what to write."""
+def test_invalid_broker_url_or_setting_gives_a_one_line_error(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mapping", "run", "--config", str(config), "--mqtt", "http://x"]) == 1
     assert "mqtt: MQTT URL 'http://x' is not mqtt://host:port" in capsys.readouterr().err
     config.write_text(CONFIG + "[mapping]\nflush_interval = 1\n")
@@ -122,8 +115,8 @@ def test_a_wrong_broker_url_or_setting_is_one_line(config: Path, capsys: pytest.
     assert "did you mean flush_interval_s?" in capsys.readouterr().err
 
 
-def test_a_device_that_a_person_names_has_no_other_identity() -> None:
-    """A preset's own tells devices apart whose names are equal; what a person says may join them."""
+def test_explicit_device_name_disables_the_presets_identity() -> None:
+    """A preset's identity separates devices with equal names, but a user may want to merge them."""
     for name, preset in PRESETS.items():
         assert {rule.identity for rule in preset.rules("{1}")} == {None}, name
     assert any(rule.identity for preset in PRESETS.values() for rule in preset.rules(""))

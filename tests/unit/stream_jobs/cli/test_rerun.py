@@ -1,4 +1,4 @@
-"""`edgewater jobs rerun`: the past by a changed job, beside the job that runs."""
+"""Tests for `edgewater jobs rerun`, which backfills a changed job while the live job runs."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def sums(row, state):
 
 
 class World:
-    """A job that counts the rows of three days, and whose file counts in tens since."""
+    """A job that has counted the rows of three days, and whose file has since been changed to count in tens."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.file, self.seq = folder, folder / "sums.py", 0
@@ -62,13 +62,11 @@ class World:
 
 @pytest.fixture
 def world(tmp_path: Path) -> World:
-    """Fresh."""
     return World(tmp_path)
 
 
 @pytest.mark.slow
-def test_the_difference_first_and_then_from_a_day_on(world, capsys) -> None:
-    """The running job goes on with the new memory."""
+def test_diff_changes_nothing_and_from_limits_the_backfill(world, capsys) -> None:
     command = ["jobs", "rerun", str(world.file), "--dir", str(world.folder), "--from", "2026-01-02"]
     assert main([*command, "--diff"]) == 0
     assert capsys.readouterr().out.startswith("sums: 2 rows removed, 2 added\n")
@@ -80,8 +78,7 @@ def test_the_difference_first_and_then_from_a_day_on(world, capsys) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("since", "first"), [(None, 10), (FIRST + timedelta(1), 1)])
-def test_rows_that_come_meanwhile(world, since, first) -> None:
-    """Count once, also those of a new device."""
+def test_rows_that_arrive_during_a_backfill_count_once(world, since, first) -> None:
     past = world.past(since)
     past.compute()
     world.send(3)
@@ -91,8 +88,7 @@ def test_rows_that_come_meanwhile(world, since, first) -> None:
     assert world.column() == [first, 20, 30, 40, 50, 10, 20]
 
 
-def test_it_goes_on_where_it_was_ended(world, monkeypatch) -> None:
-    """Behind a torn note too, and not for another job."""
+def test_interrupted_backfill_resumes_only_for_the_same_job_version(world, monkeypatch) -> None:
 
     def interrupt(_):
         raise KeyboardInterrupt
@@ -110,8 +106,7 @@ def test_it_goes_on_where_it_was_ended(world, monkeypatch) -> None:
 
 
 @pytest.mark.slow
-def test_results_of_deleted_rows_stay(world) -> None:
-    """When a late row takes its key back to the beginning, and in a rerun."""
+def test_results_of_expired_rows_survive_a_rewind_and_a_backfill(world) -> None:
     with lake.open(world.folder) as here, here.transaction() as change:
         change.delete("readings", '"row" = 0')
     world.send(1)
@@ -122,8 +117,7 @@ def test_results_of_deleted_rows_stay(world) -> None:
     assert world.column("SELECT sum FROM sums ORDER BY 1") == [1, 10, 20, 30]
 
 
-def test_results_of_several_shapes(world) -> None:
-    """A column that the first has not is kept; what the table cannot take is a dead letter."""
+def test_results_may_add_columns_and_incompatible_ones_become_dead_letters(world) -> None:
     world.change(1, '[{"sum": 4}, {"sum": 5, "note": "kept"}, {"sum": "many"}]')
     world.send(3)
     assert world.column("SELECT note FROM sums WHERE sum > 3 ORDER BY sum") == [None, "kept"]

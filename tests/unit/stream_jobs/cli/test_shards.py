@@ -1,4 +1,4 @@
-"""`edgewater shards` on a log in memory: what it shows, what it writes, what it refuses and why."""
+"""Tests for `edgewater shards` on an in-memory log."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PARTITIONS = 3
 
 
 class Log:
-    """Client and producer at once; `race` is written just before our table."""
+    """A fake log client and producer. If `race` is set, that table is written just before the command's."""
 
     def __init__(self) -> None:
         self.count = PARTITIONS
@@ -28,53 +28,46 @@ class Log:
         self.race: Table | None = None
 
     def connect(self, *_: Any, **__: Any) -> Log:
-        """As LogClient and LogProducer are made."""
+        """Stand in for the constructors of the log client and the producer."""
         return self
 
     def all_tables(self) -> list[Table]:
-        """Those that count."""
+        """Return the valid shard tables."""
         from edgewater.protocol.shard_tables import counting
 
         return counting(self.records[LOG_TABLES, 0])
 
     def write_table(self, table: Table, producer: object) -> bool:
-        """After `race`, where there is one."""
         for each in filter(None, (self.race, table)):
             self.records[LOG_TABLES, 0].append(encode_table(each))
         return self.all_tables()[table.number - 1] == table
 
     def add_partitions(self, count: int) -> None:
-        """At once."""
         self.count = count
 
     def partition_count(self, topic: str) -> int:
-        """Now."""
         return self.count
 
     def topic_id(self, topic: str) -> str:
-        """One."""
         return "one"
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]:
-        """From 0 on."""
         return 0, len(self.records.get((topic, partition), ()))
 
     def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[kafka_client.LogRecord]:
-        """A second apart."""
+        """Return records whose append times are one second apart."""
         for offset in range(start, end):
             value = self.records[topic, partition][offset]
             yield kafka_client.LogRecord(offset, 1000 * offset, None, value)
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
-        """At the end."""
         self.records.setdefault((topic, partition), []).append(value)
         return len(self.records[topic, partition]) - 1
 
-    def close(self, timeout_s: float = 0.0) -> None:
-        """Nothing."""
+    def close(self, timeout_s: float = 0.0) -> None: ...
 
     def dedup(self, partition: int) -> PartitionDedup:
-        """Of all records."""
+        """Return the partition's deduplication state after all its records."""
         dedup = PartitionDedup(partition, first_table(PARTITIONS).partitions)
         for offset, value in enumerate(self.records.get((LOG_BATCHES, partition), ())):
             header, body = header_of(value)
@@ -84,15 +77,14 @@ class Log:
 
 @pytest.fixture
 def log(monkeypatch: pytest.MonkeyPatch) -> Log:
-    """In place of the clients."""
+    """Replace the command's log clients with a fake."""
     made = Log()
     monkeypatch.setattr(kafka_client, "LogClient", made.connect)
     monkeypatch.setattr(kafka_client, "LogProducer", made.connect)
     return made
 
 
-def test_the_status_shows_every_partition(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
-    """Table, shards, load, and how uneven it is."""
+def test_status_shows_shards_and_load_of_every_partition(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
     log.append_now(LOG_BATCHES, 1, None, readings_message("dev-1", 1))
     assert main(["shards", "status"]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -115,18 +107,16 @@ def test_the_status_shows_every_partition(log: Log, capsys: pytest.CaptureFixtur
         (["status", "--dir", "nowhere"], "no log runs in nowhere"),
     ],
 )
-def test_what_cannot_be_is_refused(
+def test_invalid_request_is_rejected_and_writes_no_table(
     log: Log, capsys: pytest.CaptureFixture[str], arguments: list[str], text: str
 ) -> None:
-    """With the number, the bound, and what to do; nothing is written."""
     assert main(["shards", *arguments]) == 1
     assert text in capsys.readouterr().err
     assert len(log.all_tables()) == 1
     assert log.count == PARTITIONS
 
 
-def test_a_dry_run_writes_nothing(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
-    """It shows what would move, and from where."""
+def test_dry_run_shows_the_moves_and_writes_nothing(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["shards", "add-partitions", "4", "--dry-run"]) == 0
     output = capsys.readouterr().out
     assert "of 256 shards move" in output
@@ -134,8 +124,7 @@ def test_a_dry_run_writes_nothing(log: Log, capsys: pytest.CaptureFixture[str]) 
     assert (len(log.all_tables()), log.count) == (1, PARTITIONS)
 
 
-def test_finish_moves_what_no_bridge_moves(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
-    """A table is written and waited for in vain, then `finish` writes all markers; the next wait is over at once."""
+def test_finish_completes_moves_that_no_bridge_handles(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["shards", "add-partitions", "4", "--timeout-s", "0"]) == 1
     assert "are not moved after 0 s" in capsys.readouterr().err
     wanted = log.all_tables()[1].partitions
@@ -148,15 +137,13 @@ def test_finish_moves_what_no_bridge_moves(log: Log, capsys: pytest.CaptureFixtu
     assert capsys.readouterr().out == "nothing to move; shard table 2 stays\n"
 
 
-def test_partitions_that_were_added_before_a_kill_are_used(log: Log) -> None:
-    """The topics have four partitions and no table names the fourth: the same command goes on."""
+def test_add_partitions_uses_partitions_from_an_interrupted_run(log: Log) -> None:
     log.add_partitions(4)
     assert main(["shards", "add-partitions", "4", "--no-wait"]) == 0
     assert 3 in log.all_tables()[1].partitions
 
 
-def test_somebody_else_was_faster(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
-    """The other table counts, and one is told."""
+def test_move_fails_if_another_user_wrote_the_table_first(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
     log.race = following(first_table(PARTITIONS), [0] * limits.SHARDS)
     assert main(["shards", "move", "0-255", "--to", "1", "--no-wait"]) == 1
     assert "somebody else wrote shard table 2 just now" in capsys.readouterr().err
@@ -164,8 +151,7 @@ def test_somebody_else_was_faster(log: Log, capsys: pytest.CaptureFixture[str]) 
 
 
 @pytest.mark.slow
-def test_several_pending_tables_are_gone_through_in_order(log: Log) -> None:
-    """A log of many tables is moved through all of them, one handover at a time."""
+def test_finish_applies_several_pending_tables_in_order(log: Log) -> None:
     table = first_table(PARTITIONS)
     for partition in (2, 0, 1):
         table = following(table, [partition] * limits.SHARDS)
@@ -174,8 +160,8 @@ def test_several_pending_tables_are_gone_through_in_order(log: Log) -> None:
     assert all(log.dedup(1).owns_shard(shard) for shard in range(limits.SHARDS))
 
 
-def test_no_table_is_written_where_some_are_missing(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
-    """Its number would be one that markers in the log have already, by a table that was lost."""
+def test_no_table_is_written_while_earlier_tables_are_missing(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
+    """The new table would reuse a number that markers in the log already refer to."""
     assert main(["shards", "add-partitions", "4", "--timeout-s", "0"]) == 1
     assert main(["shards", "finish"]) == 0
     del log.records[LOG_TABLES, 0][1:]

@@ -1,4 +1,4 @@
-"""`edgewater worker run`: its options and how its log reads."""
+"""Tests for `edgewater worker run`: its options, logging and exit status."""
 
 from __future__ import annotations
 
@@ -19,8 +19,7 @@ from stream_jobs.worker.record_buffer import Record
 from stream_jobs.worker.settings import WorkerSettings
 
 
-def test_options_are_the_settings() -> None:
-    """Every setting is an option; numbers out of bounds are named with the bound."""
+def test_settings_are_options_with_checked_bounds() -> None:
     parser = argparse.ArgumentParser()
     add_worker_commands(parser)
     arguments = parser.parse_args(
@@ -33,13 +32,12 @@ def test_options_are_the_settings() -> None:
 
 
 def record(name: str, error: Exception | None = None) -> logging.LogRecord:
-    """A record as a library logs it."""
+    """Build a log record as a library would emit it."""
     info = (type(error), error, None) if error else None
     return logging.LogRecord(name, logging.ERROR, "", 0, "Commit\nOffsets %s", ("x",), info)
 
 
-def test_libraries_log_one_line_and_not_every_attempt() -> None:
-    """Tracebacks and tables of libraries become one line, a second one soon after is left out; ours pass untouched."""
+def test_library_logs_are_shortened_and_rate_limited() -> None:
     one_line = OneLine()
     first = record("aiokafka.consumer", OSError("refused"))
     assert one_line.filter(first)
@@ -52,8 +50,8 @@ def test_libraries_log_one_line_and_not_every_attempt() -> None:
     assert ours.getMessage() == "Commit\nOffsets x"
 
 
-def test_a_task_that_swallows_its_cancellation_does_not_keep_the_worker(monkeypatch: pytest.MonkeyPatch) -> None:
-    """aiokafka's do, when it comes while they connect: the worker ends all the same, with its status."""
+def test_worker_exits_even_if_a_task_swallows_its_cancellation(monkeypatch: pytest.MonkeyPatch) -> None:
+    """aiokafka's tasks do this when they are cancelled while connecting."""
     monkeypatch.setattr(worker_process, "_CANCEL_TIMEOUT_S", 0.05)
     swallowed: list[bool] = []
     tasks: list[asyncio.Task[None]] = []
@@ -83,10 +81,9 @@ def test_a_task_that_swallows_its_cancellation_does_not_keep_the_worker(monkeypa
     [(StopError("no consumer"), 1), (OSError("refused"), 1), (KafkaError("gone"), 1), (ValueError("a bug"), 70)],
 )
 @pytest.mark.parametrize("place", ["steps", "taker"])
-def test_a_fault_of_edgewater_has_a_status_of_its_own(
+def test_internal_error_exits_70_and_other_failures_exit_1(
     monkeypatch: pytest.MonkeyPatch, error: Exception, status: int, place: str
 ) -> None:
-    """Where a supervisor may just start again it is 1; an unexpected error is 70, also when Faust has wrapped it."""
 
     class Service(AsyncMock):
         """Steps fail, or taking a record does."""

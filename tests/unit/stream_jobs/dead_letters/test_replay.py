@@ -1,4 +1,4 @@
-"""`edgewater dead-letters replay`: what was put aside lands as if nothing had ever been wrong, once, or stays."""
+"""Tests that `edgewater dead-letters replay` either writes a dead letter's rows exactly once or keeps it."""
 
 from __future__ import annotations
 
@@ -49,43 +49,43 @@ device = "{1}"
 
 
 class World:
-    """A directory with a lake, filled by steps of workers."""
+    """A directory with a lake that is filled by workers' micro-batches."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.lake = lake.open(folder / "lake", create=True)
 
     def land(self, records: Sequence[Record], *jobs: Job) -> None:
-        """As the worker of each job does; in one transaction each."""
+        """Write messages as each job's worker would, in one transaction per job."""
         for job in jobs:
             result = run_step(job, {0: PartitionDedup(0, ALL_MINE)}, {0: records}, Phases(), Appends(self.lake.check))
             self.lake.commit(result.appends)
-        # Else the replay would wait for us to make its transaction visible.
+        # Otherwise the replay would wait for this process to publish its transaction.
         self.lake.close()
 
     def job(self, limit: str) -> Path:
-        """The file of a job whose step `high` compares with `limit`."""
+        """Write a job file whose step `high` compares values with `limit`."""
         file = self.folder / "alerts.py"
         file.write_text(_JOB.format(limit=limit))
         return file
 
     def replay(self, *options: str | Path) -> int:
-        """The command's exit status."""
+        """Run the command and return its exit status."""
         return cli.main(["dead-letters", "replay", "--dir", str(self.folder), *map(str, options)])
 
     def rows(self, table: str) -> list[dict[str, Any]]:
-        """In order, without what differs from one landing to the next."""
+        """Return a table's rows in order, without the columns that vary between runs."""
         found = self.lake.query(f'SELECT * FROM "{table}"').arrow().to_pylist()
         return sorted(found, key=repr)
 
     def letters(self) -> int:
-        """How many dead letters there are."""
+        """Return the number of dead letters."""
         return len(self.rows("dead_letters"))
 
 
 @pytest.fixture
 def world(tmp_path: Path) -> World:
-    """An empty lake."""
+    """Create an empty lake."""
     return World(tmp_path)
 
 
@@ -94,8 +94,7 @@ def _messages(count: int) -> list[bytes]:
 
 
 @pytest.mark.slow
-def test_the_step_that_failed_runs_again(world: World, capsys: pytest.CaptureFixture[str]) -> None:
-    """Only that one: the job's other tables have the batch already. Replayed twice it lands once."""
+def test_replay_reruns_only_the_failed_step_and_only_once(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     records = records_of(0, _messages(3))
     world.land(records, default_job, load_job(world.job('"much"')))
     assert (world.letters(), len(world.rows("seen"))) == (3, 9)
@@ -115,8 +114,7 @@ def test_the_step_that_failed_runs_again(world: World, capsys: pytest.CaptureFix
 
 
 @pytest.mark.slow
-def test_a_step_with_a_memory_gets_older_rows_by_a_rerun(world: World, capsys: pytest.CaptureFixture[str]) -> None:
-    """The second of three batches was put aside, and the step has read the third: the command says what to do."""
+def test_replay_advises_a_backfill_for_stateful_steps(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     (file := world.folder / "counting.py").write_text(COUNTING_JOB)
     messages = [*_messages(3), encode_close(device="pi", epoch=epoch(), seq_last=3)]
     again = Record(0, 4, NOW_US // 1000 + 2 * EPOCH_FORGET_AFTER_S * 1000, messages[1])
@@ -134,14 +132,12 @@ def test_a_step_with_a_memory_gets_older_rows_by_a_rerun(world: World, capsys: p
     assert sorted(row["rows"] for row in world.rows("counts")) == [*range(1, 10)]
 
 
-def test_where_there_is_none_nothing_is_replayed(world: World, capsys: pytest.CaptureFixture[str]) -> None:
-    """Which is said, and no failure."""
+def test_replay_without_dead_letters_exits_0(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     assert world.replay("--all") == 0
     assert capsys.readouterr().out == "no dead letters match\n"
 
 
-def test_without_its_job_a_letter_stays(world: World, capsys: pytest.CaptureFixture[str]) -> None:
-    """And says whose file is needed; also when the job has lost the step."""
+def test_dead_letter_stays_if_its_job_or_step_is_missing(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     world.land(records_of(0, _messages(1)), load_job(world.job('"much"')))
     assert world.replay("edgewater.batches/0/0") == 1
     assert "edgewater.batches/0/0  job alerts rejected it; name its file with --jobs" in capsys.readouterr().out
@@ -152,9 +148,7 @@ def test_without_its_job_a_letter_stays(world: World, capsys: pytest.CaptureFixt
     assert world.letters() == 1
 
 
-def test_an_old_copys_rows_land_where_they_are_new(world: World, capsys: pytest.CaptureFixture[str]) -> None:
-    """An epoch was closed and forgotten, and an old image of the spool sends: what had been written does not come
-    again, what nobody had does, once, whatever the device sent twice."""
+def test_replay_of_a_forgotten_epoch_writes_only_new_batches(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     first, second, third = _messages(3)
     day_ms = 86_400_000
     close = encode_close(device="pi", epoch=epoch(), seq_last=2)
@@ -174,10 +168,9 @@ def test_an_old_copys_rows_land_where_they_are_new(world: World, capsys: pytest.
     assert (world.letters(), len(world.rows("readings"))) == (0, 9)
 
 
-def test_a_message_of_a_foreign_device_goes_through_its_mapping(
+def test_third_party_message_is_replayed_through_its_current_mapping(
     world: World, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """As it is now: before, it stays, with the mapping's reason."""
     payload = b'{"power": 12.5, "a.b": 1, "a": {"b": 2}}'
     value = encode_dead_letter(payload, topic="tele/oven/SENSOR", reason="mapping plugs: no number", time_us=NOW_US)
     world.land(records_of(0, [value]), default_job)
@@ -194,8 +187,7 @@ def test_a_message_of_a_foreign_device_goes_through_its_mapping(
     assert world.letters() == 0
 
 
-def test_what_nobody_can_read_stays(world: World, capsys: pytest.CaptureFixture[str]) -> None:
-    """Each with its reason: noise in the log, what a bridge refused, what a device put aside itself."""
+def test_unrecoverable_dead_letters_stay_with_their_reasons(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     refused = encode_dead_letter(b"noise", topic="edgewater/v1/up/3/pi", reason="not a message", time_us=NOW_US)
     world.land(records_of(0, [b"noise", refused]), default_job)
     own = {"payload": [b"x"], "reason": ["no number"], "topic": ["plant.csv:17"], "device": ["pi"], "seq": [1]}
@@ -210,8 +202,7 @@ def test_what_nobody_can_read_stays(world: World, capsys: pytest.CaptureFixture[
     assert world.letters() == 3
 
 
-def test_two_at_once_land_a_letter_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The second begins while the first is about to decide; one of them finds the letters gone."""
+def test_concurrent_replays_write_each_dead_letter_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.land(records_of(0, _messages(2)), load_job(world.job('"much"')))
     fixed = world.job("-1")
     prepare: Callable[..., Any] = lake.commits.Commits.prepare
@@ -229,8 +220,7 @@ def test_two_at_once_land_a_letter_once(world: World, monkeypatch: pytest.Monkey
     assert (world.letters(), len(world.rows("alerts"))) == (0, 6)
 
 
-def test_which_letters_must_be_said(world: World, capsys: pytest.CaptureFixture[str]) -> None:
-    """Nothing is replayed by chance."""
+def test_replay_requires_exactly_one_kind_of_selection(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     for options in ([], ["--all", "--job", "alerts"], ["edgewater.batches/0/0", "--all"]):
         assert world.replay(*options) == 1
         assert "in one way: by id, with --device, --job and --since, or with --all" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""What one transaction appends: parts that go together."""
+"""Tests that the rows appended in one transaction get compatible schemas."""
 
 from __future__ import annotations
 
@@ -17,14 +17,13 @@ BIG = (1 << 53) + 1
 
 @pytest.fixture
 def here(tmp_path: Path) -> lake.Lake:
-    """A lake whose table t has a double and a string."""
+    """Create a lake whose table `t` has a double column and a string column."""
     found = lake.open(tmp_path / "lake", create=True)
     found.commit({"t": pa.table({"level": [0.5], "name": ["a"]})})
     return found
 
 
-def test_whole_numbers_become_floating_point_where_that_is_exact(here: lake.Lake) -> None:
-    """Also beyond 2^53 where the number has a place; null stays null."""
+def test_integers_are_converted_for_a_double_column_when_exact(here: lake.Lake) -> None:
     appends = Appends(here.check)
     appends.add({"t": pa.table({"level": [1, None, -(1 << 63), 1 << 62]})})
     (part,) = appends.tables["t"]
@@ -33,8 +32,7 @@ def test_whole_numbers_become_floating_point_where_that_is_exact(here: lake.Lake
 
 
 @pytest.mark.parametrize("number", [BIG, -BIG, (1 << 63) - 1])
-def test_whole_numbers_without_a_place_are_refused(here: lake.Lake, number: int) -> None:
-    """The lake's own reason says why, and nothing is appended."""
+def test_integers_without_an_exact_double_are_rejected(here: lake.Lake, number: int) -> None:
     appends = Appends(here.check)
     with pytest.raises(RejectError, match="column 'level' of table t is double"):
         appends.add({"other": pa.table({"a": [1]}), "t": pa.table({"level": [number]})})
@@ -52,10 +50,9 @@ def test_whole_numbers_without_a_place_are_refused(here: lake.Lake, number: int)
         ),
     ],
 )
-def test_the_first_of_a_transaction_decides_how_a_new_table_is(
+def test_first_rows_of_a_transaction_define_a_new_tables_schema(
     here: lake.Lake, second: dict[str, Any], message: str
 ) -> None:
-    """Another type or spelling is refused then; what fits, or can be converted, still comes."""
     appends = Appends(here.check)
     appends.add({"u": pa.table({"new": [1.5]})})
     with pytest.raises(RejectError, match=message):
@@ -66,8 +63,7 @@ def test_the_first_of_a_transaction_decides_how_a_new_table_is(
     assert rows == [{"new": 1.5, "more": None}, {"new": 2.0, "more": "x"}]
 
 
-def test_a_dictionary_and_plain_text_are_one_column() -> None:
-    """However the parts have it, and whichever lack it."""
+def test_dictionary_and_plain_strings_concatenate_into_one_column() -> None:
     text = pa.array(["a", "b"])
     parts = [pa.table({"t": text.dictionary_encode(), "n": [1, 2]}), pa.table({"t": text}), pa.table({"n": [3]})]
     table = joined(parts)
@@ -76,16 +72,14 @@ def test_a_dictionary_and_plain_text_are_one_column() -> None:
     assert joined(parts[:1]) is parts[0]
 
 
-def test_rows_without_rows_say_nothing() -> None:
-    """A table without rows is not appended, and decides no type."""
+def test_empty_table_is_not_appended_and_defines_no_types() -> None:
     appends = Appends()
     appends.add({"t": pa.table({"a": pa.array([], pa.string())})})
     appends.add({"t": pa.table({"a": [1]})})
     assert [part.num_rows for part in appends.tables["t"]] == [1]
 
 
-def test_wider_rows_make_those_before_them_wider_in_one_transaction(here: lake.Lake) -> None:
-    """Old devices write whole numbers, a new one does not, the old ones go on: all of it lands together."""
+def test_wider_type_widens_earlier_rows_of_the_same_transaction(here: lake.Lake) -> None:
     here.commit({"u": pa.table({"n": [1]})})
     appends = Appends(here.check)
     for numbers in ([2], [0.5], [3], pa.array([1.5], pa.float32())):
@@ -95,8 +89,7 @@ def test_wider_rows_make_those_before_them_wider_in_one_transaction(here: lake.L
     assert here.query("SELECT n FROM u ORDER BY n").arrow()["n"].to_pylist() == [0.5, 1.0, 1.5, 2.0, 3.0]
 
 
-def test_what_has_no_place_in_the_wider_type_keeps_the_wider_rows_out(here: lake.Lake) -> None:
-    """And then neither of the tables of these rows gets any, and what was there stays in its type."""
+def test_wider_rows_are_rejected_for_all_tables_if_earlier_values_cannot_be_widened(here: lake.Lake) -> None:
     appends = Appends(here.check)
     appends.add({"u": pa.table({"n": [BIG]}), "v": pa.table({"n": [1]})})
     with pytest.raises(RejectError, match=r"column 'n' of table u is double in one of the rows .* send one type"):

@@ -1,4 +1,4 @@
-"""Columns of many batches as one Arrow table."""
+"""Tests for converting batches from the wire format to one Arrow table."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ EVERYTHING: StreamColumns = {
 
 
 def batch(columns: list[Column], seq: int = 1, device: str = "pi", **fields: object) -> Batch:
-    """A batch as it comes from the wire."""
+    """Build a batch as it would be decoded from the wire."""
     message = wire.encode_batch(
         wire.encode_columns(columns), device=device, epoch=epoch(), seq=seq, rows=columns[0].rows, stream="s",
         **fields,  # type: ignore[arg-type]
@@ -29,15 +29,14 @@ def batch(columns: list[Column], seq: int = 1, device: str = "pi", **fields: obj
 
 
 def text_table(*parts: Column, kind: str = "dictionary") -> list[str | None]:
-    """One text column of several batches, as Python values."""
+    """Convert one string column of several batches, and return its Python values."""
     table = arrow_table([batch([part], seq) for seq, part in enumerate(parts, 1)], {"d": kind})
     table.validate(full=True)
     found: list[str | None] = table["d"].to_pylist()
     return found
 
 
-def test_every_type_with_and_without_nulls() -> None:
-    """Each contract type becomes its Arrow type, nulls included, over batches of odd sizes."""
+def test_every_wire_type_converts_to_its_arrow_type_with_and_without_nulls() -> None:
     first = [
         timestamps("at", [1, None, 3]), floats("f", [0.5, float("inf"), None]),
         integers("i", [None, 2**63 - 1, -(2**63)]),
@@ -60,8 +59,7 @@ def test_every_type_with_and_without_nulls() -> None:
     assert table["d"].type == pa.dictionary(pa.int32(), pa.string())
 
 
-def test_provenance() -> None:
-    """Each row says which device, epoch, seq, row, function, version, time received and trace it came from."""
+def test_provenance_columns_identify_the_origin_of_each_row() -> None:
     one = batch(
         [floats("f", [1.0, 2.0])], function="host", function_version=bytes(range(8)), trace=bytes(range(24)),
     )  # fmt: skip
@@ -78,8 +76,7 @@ def test_provenance() -> None:
     assert {r["received_at"].timestamp() for r in rows} == {NOW_US / 1e6}
 
 
-def test_dictionaries_of_different_entries_and_widths_become_one() -> None:
-    """Codes are renumbered where batches have other entries, in another order, twice, or of another width."""
+def test_dictionaries_with_different_entries_and_widths_are_merged() -> None:
     assert text_table(
         dictionary("d", array("B", [0, 1, 0]), ("a", "b")),
         dictionary("d", array("B", [0, 1]), ("a", "b")),
@@ -90,8 +87,7 @@ def test_dictionaries_of_different_entries_and_widths_become_one() -> None:
     ) == ["a", "b", "a", "a", "b", "b", "a", "b", "c", "b", None, "z", "plain", "q", None]
 
 
-def test_a_string_column_takes_dictionaries_and_text() -> None:
-    """A stream's string column is plain text whatever the device chose."""
+def test_string_column_accepts_both_encodings() -> None:
     assert text_table(strings("d", ["x", "x", "x"]), strings("d", ["1", "2"]), kind="string") == [
         "x",
         "x",
@@ -101,8 +97,7 @@ def test_a_string_column_takes_dictionaries_and_text() -> None:
     ]
 
 
-def test_a_dictionary_column_is_one_of_plain_text_too() -> None:
-    """Its type does not depend on what devices chose."""
+def test_dictionary_column_keeps_its_type_when_sent_as_plain_strings() -> None:
     table = arrow_table([batch([strings("d", ["x", "y"])])], {"d": "dictionary"})
     assert table["d"].type == pa.dictionary(pa.int32(), pa.string())
 
@@ -121,8 +116,7 @@ def test_a_dictionary_column_is_one_of_plain_text_too() -> None:
     ],
 )
 @pytest.mark.parametrize("kind", ["string", "dictionary"])
-def test_buffers_that_point_elsewhere_are_refused(bad: Column, kind: str) -> None:
-    """Codes beyond the entries, offsets beyond the data, text that is not UTF-8: DecodeErrors, alone or in company."""
+def test_invalid_codes_offsets_and_utf8_raise_decode_error(bad: Column, kind: str) -> None:
     good = dictionary("d", array("B", [0, 1]), ("b", "a"))
     for parts in ([bad], [good, bad], [bad, good]):
         batches = [batch([good], seq)._replace(columns=[part]) for seq, part in enumerate(parts, 1)]
@@ -130,8 +124,7 @@ def test_buffers_that_point_elsewhere_are_refused(bad: Column, kind: str) -> Non
             arrow_table(batches, {"d": kind})
 
 
-def test_fitting_orders_columns_and_refuses_others() -> None:
-    """Columns come in the stream's order; a missing, further or differently typed one is named by a DecodeError."""
+def test_declared_columns_are_reordered_and_mismatches_raise_decode_error() -> None:
     columns = [floats("b", [1.0]), integers("a", [1])]
     assert [column.name for column in fitting(columns, {"a": "int64", "b": "float64"})] == ["a", "b"]
     with pytest.raises(DecodeError, match="'a', 'b'"):
@@ -144,7 +137,6 @@ def test_fitting_orders_columns_and_refuses_others() -> None:
     ("columns", "text"),
     [({"device": "string"}, "has a column device"), ({}, "no columns"), ({"a": "float"}, "use one of timestamp")],
 )
-def test_columns_a_stream_cannot_have(columns: StreamColumns, text: str) -> None:
-    """Names of the provenance, unknown types and nothing at all are refused when a job is written."""
+def test_stream_with_reserved_unknown_or_no_columns_is_rejected(columns: StreamColumns, text: str) -> None:
     with pytest.raises(RejectError, match=text):
         check_stream_columns("s", columns)

@@ -1,4 +1,4 @@
-"""Queries with `final=`: written once, by rows that came in time."""
+"""Tests for queries with `final=`, whose results are written once, from the rows that arrived on time."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NEW_YEAR = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 def final(query, after="2 h"):
-    """A job with one final table."""
+    """Build a job with one final table."""
     job = Job("sums")
     job.sql("sums", query, final=after)
     return job
@@ -38,8 +38,7 @@ def final(query, after="2 h"):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", [datetime(2026, 3, 28, tzinfo=UTC), datetime(2026, 10, 24, tzinfo=UTC)])
-def test_days_over_a_change_of_the_clock(tmp_path: Path, first, seed) -> None:
-    """Whenever the job looks or is started again: each day once, of the rows that came within two hours of its end."""
+def test_daily_windows_are_written_once_across_restarts_and_daylight_saving(tmp_path: Path, first, seed) -> None:
     chance, job = random.Random(seed), final(DAYS)
     sums, late, now = defaultdict(float), 0, first
     with open_commits(tmp_path, create=True) as here:
@@ -69,8 +68,7 @@ def test_days_over_a_change_of_the_clock(tmp_path: Path, first, seed) -> None:
         assert len(snapshot.query("FROM sums_late")) == late
 
 
-def test_a_query_that_fails_waits(tmp_path: Path) -> None:
-    """It says why, and nothing is passed over."""
+def test_failing_final_query_is_reported_and_skips_no_window(tmp_path: Path) -> None:
     now = NEW_YEAR + timedelta(days=1)
     with open_commits(tmp_path, create=True) as here:
         here.write({"readings": table_of([{"ts": NEW_YEAR, "received_at": NEW_YEAR, "device": "a"}])})
@@ -87,8 +85,7 @@ def test_a_query_that_fails_waits(tmp_path: Path) -> None:
         assert follower.fields()["failing"] == []
 
 
-def test_time_stands_while_the_lake_is_behind_the_log(tmp_path: Path) -> None:
-    """And it is the time at which the log was asked that counts, not that at which the lake caught up."""
+def test_watermark_does_not_advance_while_the_lake_lags_the_log(tmp_path: Path) -> None:
     log = SimpleNamespace(partition_count=lambda _: 2, end=lambda _, partition: [0, 7][partition])
     with open_commits(tmp_path, create=True) as here:
         landed, before = Landed(here, lambda: log, SystemClock()), here.snapshot()
@@ -113,21 +110,18 @@ def test_time_stands_while_the_lake_is_behind_the_log(tmp_path: Path) -> None:
         ("SELECT ts, [value] AS several FROM readings", "several"),
     ],
 )
-def test_what_cannot_be_final(query, why) -> None:
-    """Is refused when the file is loaded."""
+def test_query_that_cannot_be_final_is_rejected_at_load(query, why) -> None:
     with pytest.raises(QueryError, match=why):
         check_queries(final(query))
 
 
-def test_in_a_test() -> None:
-    """Late rows are apart there too."""
+def test_kit_puts_late_rows_in_the_late_table() -> None:
     kit = JobKit(final("SELECT value FROM readings", "10 min"))
     kit.feed("readings", [{"name": "t", "value": float(n), "ts": NEW_YEAR - timedelta(minutes=n)} for n in (9, 11)])
     assert [kit.tables[name]["value"].to_pylist() for name in ("sums", "sums_late")] == [[9], [11]]
 
 
-def test_hops_that_do_not_divide_their_length() -> None:
-    """Windows begin at each hop."""
+def test_hopping_windows_start_at_each_hop_when_it_does_not_divide_the_length() -> None:
     job = Job("hops")
     hop = "hop(readings, every := INTERVAL '10 min', length := INTERVAL '25 min')"
     job.sql("hops", f"SELECT minute(window_start) AS m, approx_percentile(value, 0.5) AS p FROM {hop} GROUP BY ALL")
@@ -136,8 +130,7 @@ def test_hops_that_do_not_divide_their_length() -> None:
     assert sorted(kit.tables["hops"]["m"].to_pylist()) == [10, 20, 30]
 
 
-def test_only_a_longer_gap_ends_a_session() -> None:
-    """One of the very length does not."""
+def test_session_ends_only_after_more_than_the_gap() -> None:
     job = Job("runs")
     runs = "session(readings, gap := INTERVAL '5 min', key := device)"
     job.sql("runs", f"SELECT minute(window_start) AS m FROM {runs} ORDER BY ts")
@@ -146,7 +139,6 @@ def test_only_a_longer_gap_ends_a_session() -> None:
     assert kit.tables["runs"]["m"].to_pylist() == [0, 0, 11]
 
 
-def test_doubts() -> None:
-    """What depends on the order of arrival, or mixes devices."""
+def test_queries_that_depend_on_arrival_order_or_mix_devices_get_warnings() -> None:
     found = doubts_of("t", "SELECT last(a), last(a ORDER BY ts), lag(a) OVER (ORDER BY ts), sum(a) OVER () FROM r")
     assert [text.split()[0] for text in found] == ["last()", "lag()"]

@@ -1,4 +1,4 @@
-"""Jobs: functions from tables to tables."""
+"""Tests for defining jobs and running their stateless steps."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from stream_jobs.jobs.job import Job, run_steps
 ROWS = pa.table({"value": [1.0, 2.0, 3.0, 4.0], "seq": [1, 1, 2, 3]})
 
 
-def test_a_step_is_a_plain_function() -> None:
-    """A decorated function stays callable and is tested by calling it with a table."""
+def test_decorated_step_stays_callable() -> None:
     job = Job("j")
 
     @job.step(stream="readings", table="doubled")
@@ -28,8 +27,7 @@ def test_a_step_is_a_plain_function() -> None:
     assert job.reads("readings")
 
 
-def test_a_step_may_feed_several_tables_or_none() -> None:
-    """A mapping appends to each table it names; None, and a table of no rows, append nothing."""
+def test_step_can_append_to_several_tables_or_none() -> None:
     job = Job("j")
     job.step(stream="readings", tables=("a", "b"))(lambda rows: {"a": rows, "b": rows.slice(0, 0)})
 
@@ -40,8 +38,7 @@ def test_a_step_may_feed_several_tables_or_none() -> None:
     assert list(run_steps(job, "readings", ROWS, [4]).appends) == ["a"]
 
 
-def test_a_step_that_raises_costs_only_its_batches() -> None:
-    """The batches a step fails for are found, each with the traceback; the others and the other steps go on."""
+def test_step_that_raises_fails_only_the_offending_batches() -> None:
     job = Job("j")
 
     @job.step(stream="readings", table="good")
@@ -64,8 +61,7 @@ def test_a_step_that_raises_costs_only_its_batches() -> None:
 
 
 @pytest.mark.parametrize("result", [5, {"other": ROWS}, {"t": [1]}, [ROWS]])
-def test_a_result_that_was_not_declared_is_a_failure(result: object) -> None:
-    """Anything but the declared tables is refused with what to return."""
+def test_undeclared_step_result_is_a_failure(result: object) -> None:
     job = Job("j")
     job.step(stream="readings", table="t")(lambda rows: result)
     output = run_steps(job, "readings", ROWS, [4])
@@ -73,8 +69,7 @@ def test_a_result_that_was_not_declared_is_a_failure(result: object) -> None:
     assert "return" in output.failures[0].reason
 
 
-def test_rows_a_table_does_not_take_are_a_failure() -> None:
-    """What `check` refuses becomes a failure of the step with that text."""
+def test_result_that_the_schema_check_rejects_is_a_failure() -> None:
     job = Job("j")
     job.step(stream="readings", table="t")(lambda rows: rows)
 
@@ -84,9 +79,7 @@ def test_rows_a_table_does_not_take_are_a_failure() -> None:
     assert run_steps(job, "readings", ROWS, [4], check).failures[0].reason.endswith("table t has no column value")
 
 
-def test_what_a_job_refuses() -> None:
-    """Steps without a table, two steps of one name, names no table can have, tables and streams of Edgewater's own,
-    and functions that no step can be."""
+def test_job_rejects_invalid_steps_tables_and_streams() -> None:
     job = Job("j", {"events": {"what": "string"}})
     job.step(stream="events", table="t")(print)
     with pytest.raises(RejectError, match="no stream may be named skipped"):

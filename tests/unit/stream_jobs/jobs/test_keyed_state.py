@@ -1,4 +1,4 @@
-"""Steps with a memory: what may be declared, what a function gets and may return, and what is remembered."""
+"""Tests for stateful steps: their declaration, their results and their state."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 def job(function: Any, **options: Any) -> Job:
-    """With `function` as its only step."""
+    """Build a job with `function` as its only step."""
     made = Job("peaks")
     made.step(**{"stream": "readings", "table": "peaks", "key": "device", "state": {"last": None}} | options)(function)
     return made
 
 
 def rows(*values: float, every_s: float = 10, seq: int = 1) -> list[dict[str, Any]]:
-    """One device's readings, one after the other."""
+    """Build consecutive readings of one device."""
     return [
         {
             "ts": FIRST + timedelta(seconds=every_s * n), "device": "d", "epoch": 1, "seq": seq + n, "row": 0,
@@ -34,8 +34,7 @@ def rows(*values: float, every_s: float = 10, seq: int = 1) -> list[dict[str, An
 
 
 class TestDeclaring:
-    def test_a_function_that_takes_one_argument(self) -> None:
-        """It gets two."""
+    def test_stateful_step_with_one_parameter_is_rejected(self) -> None:
 
         def one(row: Any) -> None:
             """Of a row."""
@@ -43,29 +42,25 @@ class TestDeclaring:
         with pytest.raises(RejectError, match=r"has key=.*`def one\(row, state\):`"):
             job(one)
 
-    def test_a_state_of_nobody(self) -> None:
-        """With the next step."""
+    def test_state_without_a_key_is_rejected(self) -> None:
         with pytest.raises(RejectError, match='key="device"'):
             job(lambda row, state: None, key=())
 
-    def test_a_key_that_is_no_column(self) -> None:
-        """Of a stream that is known."""
+    def test_key_that_is_not_a_column_of_the_stream_is_rejected(self) -> None:
         with pytest.raises(RejectError, match="no column 'site'"):
             job(lambda row, state: None, key="site")
 
     @pytest.mark.parametrize(
         ("text", "seconds"), [("90 days", 7_776_000), ("10 min", 600), ("1.5 h", 5400), (timedelta(seconds=3), 3)]
     )
-    def test_durations(self, text: Any, seconds: float) -> None:
-        """As people write them."""
+    def test_durations_are_parsed_or_rejected_with_an_example(self, text: Any, seconds: float) -> None:
         assert seconds_of(text) == seconds
         with pytest.raises(RejectError, match="90 days"):
             seconds_of("soon")
 
 
 class TestResults:
-    def test_columns_that_are_not_named_are_added(self) -> None:
-        """The row's time and key; what the function says itself counts."""
+    def test_results_get_the_rows_time_and_key_by_default(self) -> None:
 
         def last(row: Any, state: Any) -> Any:
             before, state["last"] = state["last"], row["value"]
@@ -91,16 +86,14 @@ class TestResults:
             (lambda row, state: state.update(last=FIRST.replace(tzinfo=None)), "has a time without a zone"),
         ],
     )
-    def test_a_row_for_which_it_fails(self, function: Any, why: str) -> None:
-        """Is put aside with the reason, and the state is as if it had not been."""
+    def test_row_that_fails_becomes_a_dead_letter(self, function: Any, why: str) -> None:
         kit = JobKit(job(function))
         kit.feed("readings", rows(1))
         (letter,) = kit.dead_letters
         assert why in letter.reason
         assert kit.tables["peaks"].num_rows == 0
 
-    def test_what_a_failing_function_has_changed_is_taken_back(self) -> None:
-        """Also within a list."""
+    def test_state_changes_of_a_failing_call_are_rolled_back(self) -> None:
 
         def seen(row: Any, state: Any) -> Any:
             state["last"] = state["last"] or []
@@ -116,7 +109,7 @@ class TestResults:
 
 class TestMemory:
     def count(self, **options: Any) -> Memory:
-        """Of a step that counts rows."""
+        """Build the state machine of a step that counts rows."""
 
         def counted(row: Any, state: Any) -> Any:
             state["last"] = (state["last"] or 0) + 1
@@ -124,14 +117,12 @@ class TestMemory:
 
         return Memory(job(counted, **options).keyed[0])
 
-    def test_it_begins_anew_after_a_pause(self) -> None:
-        """By the rows' own times."""
+    def test_state_is_reset_after_the_forget_period_in_row_time(self) -> None:
         memory, found = self.count(forget="1 min"), Found()
         memory.feed([*rows(1, 2), *[{**row, "ts": row["ts"] + timedelta(minutes=5)} for row in rows(3, seq=9)]], found)
         assert [row["number"] for row in found.results["peaks"]] == [1, 2, 1]
 
-    def test_a_late_row_takes_its_key_back_no_further_than_needed(self) -> None:
-        """To a state from before it; there are few of them, fewer the longer ago."""
+    def test_late_row_rewinds_its_key_no_further_than_needed(self) -> None:
         memory, found = self.count(), Found()
         memory.feed(rows(*range(1000), every_s=60), found)
         entry = memory.entries["d",]
@@ -144,16 +135,14 @@ class TestMemory:
         assert timedelta(0) < late["ts"] - since < timedelta(hours=2)
         assert memory.entries["d",].state == {"last": round((since - FIRST).total_seconds() / 60) + 1}
 
-    def test_it_is_the_same_with_and_without_a_restart(self) -> None:
-        """A tuple is a list in both."""
+    def test_state_is_the_same_with_and_without_a_restart(self) -> None:
         step = job(lambda row, state: state.update(last={"at": (row["ts"], row["value"]), 7: b"x"})).keyed[0]
         memory, restarted = Memory(step), Memory(step)
         memory.feed(rows(1), Found())
         restarted.restore(("d",), memory.kept(("d",)))
         assert memory.entries["d",].state == restarted.entries["d",].state == {"last": {"at": [FIRST, 1], 7: b"x"}}
 
-    def test_a_changed_step_goes_on(self) -> None:
-        """New fields begin as declared, others go."""
+    def test_restored_state_gains_new_fields_and_drops_removed_ones(self) -> None:
         memory = self.count()
         memory.feed(rows(1, 2), Found())
         changed = self.count(state={"last": None, "more": 7})

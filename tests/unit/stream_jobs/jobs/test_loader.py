@@ -1,4 +1,4 @@
-"""Job files: what is loaded, and what is said of a file that is none."""
+"""Tests for loading job files, and for the errors that invalid files produce."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def alarms(rows):
 
 @pytest.fixture(autouse=True)
 def _imports(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """What a job file adds to the imports of this process is gone after its test."""
+    """Undo a job file's changes to this process's imports after each test."""
     monkeypatch.setattr(sys, "path", list(sys.path))
     before = set(sys.modules)
     yield
@@ -42,22 +42,19 @@ def _written(directory: Path, text: str, name: str = "my_alarms.py") -> Path:
     return path
 
 
-def test_a_file_gives_its_job(tmp_path: Path) -> None:
-    """And may import what lies beside it."""
+def test_job_file_is_loaded_and_can_import_its_neighbors(tmp_path: Path) -> None:
     _written(tmp_path, "LIMIT = 7", "my_limits.py")
     job = load_job(_written(tmp_path, "from my_limits import LIMIT\n" + GOOD))
     assert (job.name, job.tables, job.is_default) == ("alarms", ["alarms"], False)
 
 
-def test_without_a_file_it_is_the_default_job() -> None:
-    """Which is written as any job is."""
+def test_empty_path_loads_the_default_job() -> None:
     assert load_job("") is default_job.job
     assert default_job.job.tables == ["readings", "readings_1m", "readings_text", "dead_letters", "clock_corrections"]
     assert default_job.job.is_default
 
 
-def test_a_failure_shows_the_line_of_the_file(tmp_path: Path) -> None:
-    """The traceback begins at the step, with its source."""
+def test_step_traceback_starts_at_the_line_in_the_job_file(tmp_path: Path) -> None:
     path = _written(tmp_path, GOOD.replace("return rows", "return rows.no_such_method()"))
     (failure,) = run_steps(load_job(path), "readings", pa.table({"value": [1.0]}), [1]).failures
     assert f'File "{path}", line 7, in alarms\n    return rows.no_such_method()' in failure.reason
@@ -86,14 +83,12 @@ def test_a_failure_shows_the_line_of_the_file(tmp_path: Path) -> None:
         (GOOD.replace(', table="alarms"', ""), r":5: a step of job alarms needs table="),
     ],
 )  # fmt: skip
-def test_a_file_that_is_no_job_is_refused_with_its_line(tmp_path: Path, text: str, message: str) -> None:
-    """One message: where, what, and what to do."""
+def test_invalid_job_file_is_rejected_with_its_line(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(StopError, match=message):
         load_job(_written(tmp_path, text))
 
 
-def test_files_that_cannot_be_one_are_refused(tmp_path: Path) -> None:
-    """No file, a directory, no Python, too long, and a name that would hide a module."""
+def test_missing_oversized_or_misnamed_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(StopError, match=r"none\.py does not exist; check the path"):
         load_job(tmp_path / "none.py")
     with pytest.raises(StopError, match="cannot be read: Is a directory"):
@@ -111,8 +106,7 @@ QUERY = "-- Hot rooms\r\nSELECT value FROM readings WHERE name = 'Küche' AND va
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
-def test_a_query_is_a_job(tmp_path: Path, encoding: str) -> None:
-    """Of its file's name, however an editor has saved it; also as the file that `job.sql` is given."""
+def test_sql_file_is_loaded_as_a_job_named_after_it(tmp_path: Path, encoding: str) -> None:
     (file := tmp_path / "Hot.SQL").write_bytes(QUERY.encode(encoding))
     (job := Job("other")).sql("hot", file)
     assert load_job(file).name == "hot"
@@ -131,7 +125,6 @@ def test_a_query_is_a_job(tmp_path: Path, encoding: str) -> None:
         ("typo.sql", "SELECT vale FROM readings", r"typo\.sql:1: typo: .*vale"),
     ],
 )
-def test_a_query_that_is_no_job(tmp_path: Path, name: str, text: str, said: str) -> None:
-    """One message with the file and the cause."""
+def test_invalid_sql_file_is_rejected_with_the_cause(tmp_path: Path, name: str, text: str, said: str) -> None:
     with pytest.raises(StopError, match=said):
         load_job(_written(tmp_path, text, name))

@@ -1,4 +1,4 @@
-"""Tables that are queries: what a job may say, where they are kept, and what their readers get."""
+"""Tests for a job's SQL views: how they are validated, stored and read."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.kit.lake_rows import readings
 
 
 def job(name: str = "machines", **queries: str) -> Job:
-    """With these tables."""
+    """Build a job with these views."""
     made = Job(name)
     for table, query in queries.items():
         made.sql(table, query)
@@ -26,22 +26,21 @@ def job(name: str = "machines", **queries: str) -> Job:
 
 @pytest.fixture
 def place(tmp_path: Path) -> Path:
-    """A lake with four readings of two names."""
+    """Create a lake with four readings of two names."""
     with lake.open(tmp_path / "lake", create=True) as here:
         here.commit({"readings": readings(4)})
     return tmp_path / "lake"
 
 
 def keep(place: Path, *jobs: Job) -> None:
-    """As their workers do when they start."""
+    """Store the jobs' views, as their workers do at startup."""
     for each in jobs:
         with open_commits(place) as opened:
             keep_queries(opened, each)
 
 
 class TestReaders:
-    def test_a_table_is_what_its_query_gives_now(self, place: Path) -> None:
-        """Also for rows that come later, and through other such tables."""
+    def test_view_includes_later_rows_also_through_other_views(self, place: Path) -> None:
         sums = job(
             sums="SELECT name, sum(value) AS total FROM readings GROUP BY ALL",
             most="SELECT name FROM sums ORDER BY total DESC LIMIT 1",
@@ -55,8 +54,7 @@ class TestReaders:
             assert here.query("SELECT total FROM sums WHERE name = 'a'").dicts() == [{"total": 12.0}]
             assert here.query("FROM most").dicts() == [{"name": "a"}]
 
-    def test_a_changed_job(self, place: Path) -> None:
-        """Has the new text, and no more what it dropped; other jobs stay."""
+    def test_changed_job_replaces_only_its_own_views(self, place: Path) -> None:
         keep(place, job(one="SELECT 1 AS n", two="SELECT 2 AS n"), job("others", three="SELECT 3 AS n"))
         keep(place, job(one="SELECT 10 AS n"))
         with lake.open(place) as here:
@@ -68,8 +66,7 @@ class TestReaders:
         with lake.open(place) as here:
             assert here.snapshot().transaction == before, "an unchanged job writes nothing"
 
-    def test_windows(self, place: Path) -> None:
-        """In jobs and in everybody's queries alike."""
+    def test_window_functions_work_in_views_and_in_ad_hoc_queries(self, place: Path) -> None:
         text = (
             "SELECT window_start, count(*) AS n FROM hop(readings, every := INTERVAL '2 s', length := INTERVAL '4 s')"
         )
@@ -80,16 +77,15 @@ class TestReaders:
             runs = "FROM session(readings, gap := INTERVAL '1 s', key := name)"
             assert here.query(f"SELECT count(DISTINCT (name, window_start)) AS n {runs}").dicts() == [{"n": 4}]
 
-    def test_what_is_not_there_yet(self, place: Path) -> None:
-        """Only who reads that table is told."""
+    def test_view_over_a_missing_table_fails_only_when_it_is_read(self, place: Path) -> None:
         keep(place, job(located="SELECT * FROM readings JOIN machines USING (device)", all_="SELECT 1 AS n"))
         with lake.open(place) as here:
             assert here.query("FROM all_").dicts() == [{"n": 1}]
             with pytest.raises(RejectError, match=r"located of job machines cannot be read: .*machines does not exist"):
                 here.query("FROM located")
 
-    def test_it_can_do_no_more_than_a_query(self, place: Path) -> None:
-        """Whoever may write to the lake may write such a row, too."""
+    def test_stored_view_has_no_more_privileges_than_a_query(self, place: Path) -> None:
+        """Anyone who can write to the lake can store a view."""
         keep(place, job(wrong="SELECT 1 AS n"))
         with lake.open(place) as here:
             for text in ("SELECT * FROM read_text('/etc/hostname')", "SELECT 1; DROP VIEW readings"):
@@ -99,8 +95,7 @@ class TestReaders:
                 with pytest.raises(RejectError, match="wrong of job machines"):
                     here.query("FROM wrong")
 
-    def test_names_that_are_taken(self, place: Path) -> None:
-        """By rows, or by another job."""
+    def test_view_name_that_belongs_to_a_table_or_another_job_is_rejected(self, place: Path) -> None:
         keep(place, job(mine="SELECT 1 AS n"))
         with pytest.raises(StopError, match="mine is a query of job machines"):
             keep(place, job("others", mine="SELECT 2 AS n"))
@@ -123,13 +118,11 @@ class TestWhatIsRefused:
             ("SELECT * FROM later", "t reads later, which is defined below it"),
         ],
     )
-    def test_queries(self, query: str, why: str) -> None:
-        """With what to do."""
+    def test_invalid_query_is_rejected_with_advice(self, query: str, why: str) -> None:
         with pytest.raises(QueryError, match=why):
             check_queries(job(t=query, later="SELECT 1 AS n"))
 
-    def test_the_line_is_said(self, tmp_path: Path) -> None:
-        """That of the call."""
+    def test_query_error_names_the_line_of_the_call(self, tmp_path: Path) -> None:
         file = tmp_path / "power.py"
         file.write_text(
             "from edgewater import Job\njob = Job('power')\n\njob.sql('sums', 'SELECT vale FROM readings')\n"
@@ -137,8 +130,7 @@ class TestWhatIsRefused:
         with pytest.raises(StopError, match=r"power\.py:4: sums: "):
             load_job(file)
 
-    def test_names(self) -> None:
-        """Edgewater's own tables, and what is there twice."""
+    def test_built_in_or_duplicate_table_name_is_rejected(self) -> None:
         for name in ("readings", "wide", "job_tables"):
             with pytest.raises(RejectError, match="Edgewater's own"):
                 job(**{name: "SELECT 1 AS n"})
@@ -147,8 +139,7 @@ class TestWhatIsRefused:
             twice.sql("one", "SELECT 2 AS n")
 
 
-def test_the_kit_has_what_steps_wrote_and_what_is_declared() -> None:
-    """A query over a step's table, and over a stream that no row came of."""
+def test_kit_queries_can_read_step_output_and_empty_declared_streams() -> None:
     made = Job("house", streams={"doors": {"open": "bool"}})
 
     @made.step(stream="readings", table="warm")

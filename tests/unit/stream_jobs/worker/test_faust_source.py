@@ -1,4 +1,4 @@
-"""Faust as Edgewater uses it, without a log."""
+"""Tests for the Faust integration that need no message log."""
 
 from __future__ import annotations
 
@@ -22,28 +22,24 @@ from tests.kit.wait import DEADLINE_S
 ROOT = Path(__file__).resolve().parents[4]
 
 
-def test_no_codec_unpickles() -> None:
-    """After start-up no codec is left that unpickles; asking for one runs nothing."""
+def test_no_pickle_codec_remains_after_removal() -> None:
     remove_pickle()
     assert [name for name in codecs.codecs if "pickle" in name] == []
     with pytest.raises((LookupError, FaustError, ImportError)):
         codecs.loads("pickle", pickle.dumps("x"))
 
 
-def test_who_reads_the_log_has_removed_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever Faust has brought since."""
+def test_creating_the_source_removes_pickle_codecs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(codecs.codecs, "pickle", codecs.codecs["raw"])
     FaustSource(WorkerSettings(), "default")
     assert "pickle" not in codecs.codecs
 
 
-def test_raw_bytes_pass_untouched() -> None:
-    """Values are taken as the bytes they are."""
+def test_raw_codec_leaves_bytes_unchanged() -> None:
     assert codecs.loads("raw", b"\x80\x04") == b"\x80\x04"
 
 
-def test_faust_remembers_no_offsets() -> None:
-    """What Faust notes as read is forgotten, so that it delivers again after a seek."""
+def test_read_offsets_are_discarded_so_that_a_seek_redelivers() -> None:
     unread = _Unread()
     unread["tp"] = 5  # type: ignore[index]
     unread.update({"tp": 7})
@@ -51,16 +47,15 @@ def test_faust_remembers_no_offsets() -> None:
     assert unread.pop("tp", None) is None  # type: ignore[call-overload]
 
 
-def test_what_is_overridden_is_still_there() -> None:
-    """Faust has the methods that we replace; a new version without them must be looked at."""
+def test_overridden_faust_methods_still_exist() -> None:
+    """A Faust release that moves these methods needs a review of the overrides."""
     for name in ("perform_seek", "on_partitions_revoked", "force_commit", "verify_all_partitions_active", "_seek"):
         assert callable(getattr(Consumer, name))
     for name in ("perform_seek", "on_partitions_revoked", "force_commit", "verify_all_partitions_active"):
         assert name in vars(_LakeConsumer)
 
 
-def test_a_faust_that_does_not_end_keeps_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`run` ends with `close`, though the log may not answer who leaves."""
+def test_run_returns_after_close_even_if_faust_does_not_stop(monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def story() -> None:
         source = FaustSource(WorkerSettings(), "default")
@@ -77,8 +72,7 @@ def test_a_faust_that_does_not_end_keeps_nobody(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.slow
-def test_only_one_module_imports_faust() -> None:
-    """The rest of the worker runs without Faust (a fresh interpreter shows it)."""
+def test_rest_of_the_worker_does_not_import_faust() -> None:
     code = (
         "import sys; import stream_jobs.worker.service, stream_jobs.worker.lake_writer, stream_jobs.cli.worker, "
         "stream_jobs.jobs.job; sys.exit('faust' in sys.modules or 'aiokafka' in sys.modules)"
@@ -86,8 +80,7 @@ def test_only_one_module_imports_faust() -> None:
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False).returncode == 0
 
 
-def test_the_group_is_joined_without_a_pause() -> None:
-    """Faust's second for tables takes no turn of the loop, and the topic is known before any agent runs."""
+def test_group_is_joined_without_fausts_startup_delays() -> None:
 
     async def attached() -> None:
         source = FaustSource(WorkerSettings(), "default")

@@ -1,4 +1,4 @@
-"""How old rows are when they can be queried."""
+"""Tests for measuring how old rows are when they become queryable."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ _TIMESTAMP = pa.timestamp("us", tz="UTC")
 
 
 def column(*values: int) -> pa.ChunkedArray:
-    """Microseconds as a timestamp column."""
+    """Build a timestamp column from microseconds."""
     return pa.chunked_array([pa.array(values, pa.int64()).cast(_TIMESTAMP)])
 
 
-def test_quantiles_of_recent_transactions() -> None:
-    """p50 and p99 of publish time less ts, and less received_at, over the window; older transactions fall out."""
+def test_quantiles_cover_only_recent_transactions() -> None:
     freshness = Freshness()
     assert freshness.report(0)["p50_s"] is None
     freshness.published(10_000_000, 0.0, [(column(*range(9_000_000, 9_000_101)), column(*[9_500_000] * 101))])
@@ -27,15 +26,13 @@ def test_quantiles_of_recent_transactions() -> None:
     assert freshness.report(WINDOW_S + 1)["p50_s"] == 2.0
 
 
-def test_wild_clocks_do_no_harm() -> None:
-    """A device's time may be anything that fits 64 bits, or nothing at all."""
+def test_extreme_or_null_device_times_do_not_raise() -> None:
     freshness = Freshness()
     freshness.published(1, 0.0, [(column(-(2**63), 2**63 - 1), column(1, 1)), (column(), column())])
     assert freshness.report(0.0)["since_log_p50_s"] == 0.0
 
 
-def test_rows_without_a_known_time_have_no_age() -> None:
-    """Transactions of devices whose clock is not set only: nothing to tell, and no reason to end the worker."""
+def test_rows_from_an_unset_clock_give_no_latency_and_no_error() -> None:
     freshness = Freshness()
     freshness.published(2_000_000, 0.0, [(pa.chunked_array([], _TIMESTAMP), column(1_000_000))])
     assert freshness.report(0.0) == {"p50_s": None, "p99_s": None, "since_log_p50_s": 1.0, "since_log_p99_s": 1.0}

@@ -1,4 +1,4 @@
-"""One step's way into the lake when tables change under it, and what a job that is not the default one lands."""
+"""Tests for `LakeWriter`: concurrent schema changes, restarts of the log, failing steps and users' jobs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.kit.worker_world import NOW_US, Link, MemoryLake, MemoryLog, epoch, r
 
 
 class World:
-    """A landing on a lake in memory."""
+    """A writer on an in-memory lake."""
 
     def __init__(
         self, job: Job = default_job, check: Any = None, clock: ManualClock | None = None, **more: Any
@@ -39,7 +39,7 @@ class World:
         )  # fmt: skip
 
     def step(self, *messages: bytes) -> None:
-        """Land messages of partition 0, which is taken up first."""
+        """Restore partition 0, then write `messages` from it."""
         partitions = self.writer.take_up([0], lambda: False)
         records = records_of(0, messages, partitions[0].offset)
         for message in messages:
@@ -49,14 +49,13 @@ class World:
 
 @pytest.fixture
 def world() -> Iterator[World]:
-    """Of the default job."""
+    """Create a writer for the default job."""
     found = World()
     yield found
     found.writer.close()
 
 
-def test_a_table_that_changed_in_between_is_asked_again(world: World) -> None:
-    """Rows that were checked and are refused: the step is void and runs again, and only a lasting refusal ends it."""
+def test_rejected_commit_is_retried_and_stops_the_worker_only_if_it_persists(world: World) -> None:
     for _ in range(2):
         world.lake.prepare_errors = [RejectError("table readings has no column 'value'")]
         with pytest.raises(FencedError, match="a table was changed while the step ran: table readings has no"):
@@ -71,8 +70,7 @@ def test_a_table_that_changed_in_between_is_asked_again(world: World) -> None:
         world.step(readings_message("pi", 2))
 
 
-def test_a_lake_that_cannot_be_asked_costs_no_rows() -> None:
-    """The check is repeated; nothing becomes a dead letter because a disk was slow."""
+def test_unavailable_schema_check_is_retried_without_dead_letters() -> None:
     failures = [RetryError("the disk is slow")] * 2
 
     def check(table: str, rows: Any) -> Any:
@@ -87,9 +85,8 @@ def test_a_lake_that_cannot_be_asked_costs_no_rows() -> None:
     assert "dead_letters" not in world.lake.tables
 
 
-def test_what_was_read_before_the_log_was_started_again_is_dropped(world: World) -> None:
-    """Power loss set the log back under the worker, and it has grown beyond where the worker is: what comes next does
-    not continue what landed. Without the new connection nothing would be wrong to see."""
+def test_records_read_before_a_log_restart_are_dropped(world: World) -> None:
+    """After a power loss, the truncated log has grown past the worker's offset. Only the reconnect reveals that."""
     first, others = (
         [readings_message("pi", seq) for seq in (1, 2, 3)],
         [readings_message("esp", n) for n in range(1, 6)],
@@ -119,8 +116,8 @@ def test_what_was_read_before_the_log_was_started_again_is_dropped(world: World)
     assert len(found) == 3 * 8
 
 
-def test_a_client_that_was_lost_counts_as_a_new_connection(world: World) -> None:
-    """Nobody knows what happened to the log while it did not answer."""
+def test_replaced_log_client_counts_as_a_reconnect(world: World) -> None:
+    """The log may have been truncated while it was unreachable."""
     world.step(readings_message("pi", 1))
     partitions = world.writer.take_up([0], lambda: False)
     world.writer._forget_log()
@@ -135,8 +132,7 @@ def _message(stream: str, seq: int, *columns: Column) -> bytes:
     return wire.encode_batch(body, device="pi", epoch=epoch(), seq=seq, rows=1, stream=stream)
 
 
-def test_another_job_keeps_only_its_own_failures() -> None:
-    """What nobody can decode, skips, and streams that it does not read are the default job's."""
+def test_user_job_stores_only_its_own_dead_letters() -> None:
     job = Job("gas", {"gas": {"ts": "timestamp", "level": "int64"}})
     job.step(stream="gas", table="levels")(lambda rows: rows)
     job.step(stream="readings", table="r")(print)
@@ -167,8 +163,7 @@ def test_another_job_keeps_only_its_own_failures() -> None:
     }  # fmt: skip
 
 
-def test_batches_of_one_transaction_that_do_not_go_together(tmp_path: Path) -> None:
-    """Two types of one new column: the first lands, the second is a dead letter, the third is converted."""
+def test_batch_with_a_conflicting_type_for_a_new_column_becomes_a_dead_letter(tmp_path: Path) -> None:
     with lake.open(tmp_path, create=True) as here:
         log = MemoryLog()
         writer = LakeWriter(
@@ -188,8 +183,7 @@ def test_batches_of_one_transaction_that_do_not_go_together(tmp_path: Path) -> N
     assert "column 'Level' of table gas was 'level' in rows just before" in letters[1]["reason"]
 
 
-def test_partial_results_of_a_job_are_folded_when_read(tmp_path: Path) -> None:
-    """A column whose field says how it folds keeps that on its way into a new table."""
+def test_partial_aggregates_of_a_job_are_merged_when_read(tmp_path: Path) -> None:
     job = Job("sums")
     folded = [("device", pa.string(), b"key"), ("total", pa.float64(), b"sum"), ("batches", pa.int64(), b"sum")]
     schema = pa.schema([pa.field(name, kind, metadata={b"edgewater.fold": fold}) for name, kind, fold in folded])
@@ -216,8 +210,7 @@ def test_partial_results_of_a_job_are_folded_when_read(tmp_path: Path) -> None:
     assert row == {"device": "pi", "total": pytest.approx(sum(values)), "batches": 3}
 
 
-def test_failures_are_told_now_and_then(caplog: pytest.LogCaptureFixture) -> None:
-    """Whoever runs a job sees at once that a step fails, how often and with what, and not a line for each batch."""
+def test_step_failures_are_logged_at_once_and_then_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     job = Job("j")
 
     @job.step(stream="readings", table="t")
@@ -240,8 +233,7 @@ def test_failures_are_told_now_and_then(caplog: pytest.LogCaptureFixture) -> Non
     assert world.lake.row_count("dead_letters") == 4
 
 
-def test_a_step_that_fails_is_failing_until_it_works_for_a_while() -> None:
-    """The status has it with the number of batches; rows that go well between others that fail change nothing."""
+def test_step_is_reported_as_failing_until_it_succeeds_for_a_while() -> None:
     job = Job("j")
     well = False
 
@@ -267,8 +259,9 @@ def test_a_step_that_fails_is_failing_until_it_works_for_a_while() -> None:
     assert not world.writer.failing
 
 
-def test_a_lake_has_a_most_of_tables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Streams named after something that changes end as dead letters; tables that there are take their rows."""
+def test_rows_that_would_exceed_the_table_limit_become_dead_letters(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("stream_jobs.worker.lake_writer.TABLES_MAX", 3)
     with lake.open(tmp_path, create=True) as here:
         here.commit({"gas": pa.table({"level": [0.5]}), "old": pa.table({"a": [1]})})
@@ -288,8 +281,7 @@ def test_a_lake_has_a_most_of_tables(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert "tables of the lake of 4 exceeds its limit of 3; gas_2 would be a new one" in letters[0]["reason"]
 
 
-def test_what_applying_could_not_expect_ends_the_worker(world: World) -> None:
-    """Also while no rows come: the next turn raises it, instead of trying again for ever."""
+def test_unexpected_publish_error_stops_the_worker_even_when_idle(world: World) -> None:
     world.lake.apply_errors = [ValueError("a bug")]
     world.writer.apply_rest()
     assert world.writer._applying is not None
@@ -298,8 +290,8 @@ def test_what_applying_could_not_expect_ends_the_worker(world: World) -> None:
         world.writer.apply_rest()
 
 
-def test_an_idle_worker_notices_that_log_or_lake_went_on_without_it(world: World) -> None:
-    """Others may wait at an IN marker for what it has written; no record would tell it."""
+def test_idle_worker_detects_a_log_restart_or_another_writer(world: World) -> None:
+    """Another worker may be waiting for its writes at an IN marker, and no record would trigger the check."""
     world.step(readings_message("pi", 1))
     partitions = world.writer.take_up([0], lambda: False)
     world.writer.check_idle(partitions)
@@ -317,8 +309,7 @@ def test_an_idle_worker_notices_that_log_or_lake_went_on_without_it(world: World
         world.writer.check_idle(partitions)
 
 
-def test_who_brings_rows_that_are_not_kept_is_told_once() -> None:
-    """They are written and counted; an alarm for each device, not for each row."""
+def test_expired_rows_are_written_and_raise_one_alert_per_device() -> None:
     clock = ManualClock(NOW_US + 40 * 86_400_000_000)
     world = World(clock=clock, retention_s={"readings": 30 * 86_400})
     for seq in (1, 2):

@@ -1,4 +1,4 @@
-"""What the log keeps: never less than anybody still needs."""
+"""Tests that trimming never deletes records that a consumer still needs."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ class _Clock:
 
 
 def crc_at(offset: int, content: bytes = b"") -> int:
-    """The checksum that whoever consumed up to `offset` keeps."""
+    """Return the checksum that a consumer at `offset` has stored."""
     return LogRecord(offset - 1, (offset - 1) * 1000, None, content).crc32
 
 
 class _Log:
-    """Partition 0 with records appended one a second from second 0 on, and a checkpoint at each of some offsets."""
+    """A fake partition 0 with one record per second from time 0, and checkpoints at the given offsets."""
 
     content = b""
     deletes_checkpoint = False
@@ -89,12 +89,12 @@ class _Log:
 
 
 def chain(offset: int, topic_id: str = TOPIC, content: bytes = b"") -> Checkpoint:
-    """Where a job stands in the lake, which has the same fields."""
+    """Build a job's position in the lake."""
     return Checkpoint(2, topic_id, offset, b"", crc_at(offset, content))
 
 
 def trimming(log: _Log, written: dict[tuple[str, int], Any], kept_s: float) -> tuple[Trimming, _Clock]:
-    """Of that log, at second 1000."""
+    """Build a trimmer for `log` whose clock is at second 1000."""
     clock = _Clock()
     return Trimming(lambda: log, lambda: written, kept_s, clock), clock
 
@@ -102,10 +102,9 @@ def trimming(log: _Log, written: dict[tuple[str, int], Any], kept_s: float) -> t
 class TestLowest:
     @given(jobs=st.lists(offsets, min_size=1, max_size=4), groups=st.lists(offsets, max_size=3), age=offsets,
            checkpoint=st.none() | offsets)  # fmt: skip
-    def test_nobody_loses_what_is_still_needed(
+    def test_retention_bound_is_the_lowest_of_all_offsets(
         self, jobs: list[int], groups: list[int], age: int, checkpoint: int | None
     ) -> None:
-        """Whatever the offsets are, the log is kept from the lowest on; without a checkpoint all of it."""
         written = {(f"job{n}", 3): offset for n, offset in enumerate(jobs)}
         committed = {f"group{n}": {3: offset} for n, offset in enumerate(groups)}
         held = lowest(3, written, committed, checkpoint, age)
@@ -119,16 +118,14 @@ class TestLowest:
             ({("a", 0): 90}, {"g": {0: 0}}, "group g"),
         ],
     )
-    def test_who_has_not_begun_holds_everything(
+    def test_consumer_without_an_offset_in_the_partition_retains_everything(
         self, written: dict[Any, Any], committed: dict[str, dict[int, int]], by: str
     ) -> None:
-        """A job or group that is known, but not in this partition, may need it from its start."""
         assert lowest(0, written, committed, 80, 70) == Held(0, by)
 
 
 class TestTrimming:
-    def test_old_records_that_have_landed_go_but_the_last(self) -> None:
-        """And the next look is an interval later."""
+    def test_old_consumed_records_are_deleted_except_the_last(self) -> None:
         log = _Log(900, [100, 600, 850])
         log.committed = {"other": {0: 700}}
         subject, clock = trimming(log, {("job", 0): chain(800)}, 100)
@@ -143,38 +140,33 @@ class TestTrimming:
         assert subject.step() == "deleted 500 consumed records from the log"
         assert log.start == 599
 
-    def test_young_records_stay(self) -> None:
-        """Whatever has written: the age is the log's own append time."""
+    def test_recent_records_are_retained_by_append_time(self) -> None:
         log = _Log(900, [900])
         subject, _ = trimming(log, {("job", 0): chain(900)}, 400)
         assert subject.step() == "deleted 599 consumed records from the log"
         assert subject.fields()["log_kept_from"] == {"0": [600, "its age"]}
 
     @pytest.mark.parametrize("stands", [chain(800, "gone"), chain(800, content=b"other"), chain(901)])
-    def test_what_was_landed_of_another_history_counts_for_nothing(self, stands: Checkpoint) -> None:
-        """A topic made anew, or a log set back, which has grown again or not, holds what the lake has never had."""
+    def test_position_from_another_log_history_retains_everything(self, stands: Checkpoint) -> None:
         log = _Log(900, [900])
         subject, _ = trimming(log, {("job", 0): stands}, 0)
         assert subject.step() is None
         assert subject.fields()["log_kept_from"] == {"0": [0, "job job"]}
 
-    def test_a_checkpoint_of_another_history_counts_for_nothing(self) -> None:
-        """Bridges have not written one of the log as it is."""
+    def test_checkpoint_from_another_log_history_retains_everything(self) -> None:
         log = _Log(900, [850])
         log.content = b"other"
         subject, _ = trimming(log, {("job", 0): chain(800, content=b"other")}, 0)
         assert subject.step() is None
         assert subject.fields()["log_kept_from"] == {"0": [0, "the bridges' oldest checkpoint"]}
 
-    def test_a_checkpoint_may_go_while_they_are_read(self) -> None:
-        """Bridges delete their oldest at any moment; then the others are looked at."""
+    def test_trimming_tolerates_a_checkpoint_deleted_while_it_is_read(self) -> None:
         log = _Log(1000, [200, 400, 600])
         log.deletes_checkpoint = True
         subject, _ = trimming(log, {("job", 0): chain(900)}, 0)
         assert subject.step() == "deleted 399 consumed records from the log"
 
-    def test_nothing_goes_before_anything_has_landed(self) -> None:
-        """A lake without a chain says nothing about what has written."""
+    def test_nothing_is_deleted_before_the_first_commit(self) -> None:
         log = _Log(900, [900])
         subject, _ = trimming(log, {}, 0)
         assert subject.step() is None
@@ -182,12 +174,11 @@ class TestTrimming:
 
 
 def kept(offset: int, position: int, topic_id: str = TOPIC) -> Kept:
-    """A checkpoint."""
+    """Build a checkpoint."""
     return Kept(position, Checkpoint(2, topic_id, offset, b"", 1))
 
 
-def test_the_last_checkpoints_are_kept() -> None:
-    """As many as CHECKPOINTS_KEPT up to the one that counts, whatever a paused bridge has written between."""
+def test_newest_checkpoints_up_to_the_valid_one_are_retained() -> None:
     few = [kept(n, n) for n in range(CHECKPOINTS_KEPT)]
     assert positions_kept(few, few[-1]) == list(range(CHECKPOINTS_KEPT))
     many = [kept(n, n) for n in range(30)]
@@ -197,7 +188,7 @@ def test_the_last_checkpoints_are_kept() -> None:
 
 
 class _Busy:
-    """Upkeep of a lake that always has something to merge."""
+    """Fake maintenance that always has something to compact."""
 
     def __init__(self) -> None:
         self.report = Report(elected=True)
@@ -206,8 +197,8 @@ class _Busy:
         return "merged"
 
 
-def test_a_lake_that_is_always_busy_does_not_keep_the_log_from_being_trimmed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else the log would grow until its disk is full, where most is written."""
+def test_log_is_trimmed_even_if_maintenance_is_always_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the busiest deployments would fill the log's disk."""
     monkeypatch.setattr("stream_jobs.worker.maintenance_thread._IDLE_S", 0.001)
     log = _Log(900, [850])
     subject, _ = trimming(log, {("job", 0): chain(800)}, 100)

@@ -1,4 +1,4 @@
-"""The buffer between log and steps."""
+"""Tests for the buffer between the consumer and the micro-batches."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from tests.kit.worker_world import readings_message
 
 
 def record(offset: int, partition: int = 0, value: bytes = b"x" * 100) -> Record:
-    """A record whose content does not matter."""
+    """Build a record with arbitrary content."""
     return Record(partition, offset, 0, value)
 
 
-def test_only_the_offset_expected_is_taken() -> None:
-    """Lower offsets are old, higher ones are ahead, other partitions are foreign; none of them changes anything."""
+def test_buffer_accepts_only_the_expected_offset() -> None:
     buffer = Buffer(10_000)
     buffer.expect({0: 5})
     assert [buffer.offer(record(offset)) for offset in (4, 6, 5, 5, 6)] == [
@@ -24,8 +23,7 @@ def test_only_the_offset_expected_is_taken() -> None:
     assert [r.offset for r in buffer.take(10_000)[0]] == [5, 6]
 
 
-def test_a_step_takes_at_most_its_bytes_in_order() -> None:
-    """What exceeds the step's bytes stays for the next one, in order; both count as held until the step is done."""
+def test_micro_batch_is_limited_in_size_and_counts_until_finished() -> None:
     buffer = Buffer(10_000)
     buffer.expect({0: 0, 1: 0})
     for offset in range(3):
@@ -41,8 +39,7 @@ def test_a_step_takes_at_most_its_bytes_in_order() -> None:
     assert [r.offset for r in buffer.take(10_000)[1]] == [1, 2]
 
 
-def test_full_counts_what_messages_become() -> None:
-    """A message counts with its size decompressed, bounded by the limit whatever its header claims."""
+def test_message_counts_with_its_decompressed_size_up_to_the_limit() -> None:
     message = readings_message("pi", 1, rows=1000)
     assert memory_bytes(message) > len(message) + 10_000
     assert memory_bytes(b"\xedG" + b"\xff" * 100) < limits.BODY_RAW_BYTES_MAX + 1000
@@ -55,8 +52,7 @@ def test_full_counts_what_messages_become() -> None:
     assert buffer.full
 
 
-def test_expecting_anew_drops_everything() -> None:
-    """A new assignment starts empty, also for a partition that stays."""
+def test_new_assignment_empties_the_buffer() -> None:
     buffer = Buffer(10_000)
     buffer.expect({0: 0})
     buffer.offer(record(0))

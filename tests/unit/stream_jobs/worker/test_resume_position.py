@@ -1,4 +1,4 @@
-"""Taking up a partition from the lake's chain and the log's facts."""
+"""Tests for restoring a partition from the lake's position and the state of the message log."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.kit.worker_world import ALL_MINE, MemoryLog, epoch, readings_message
 
 @dataclass(frozen=True)
 class Head:
-    """What the lake answers."""
+    """A fake committed position."""
 
     transaction: int = 7
     offset: int = 100
@@ -40,16 +40,16 @@ class Head:
         (Head(), LogFacts("t", 120, 200, None), 120, "20 records were deleted before they were written"),
     ],
 )
-def test_where_to_read_on(head: Head | None, facts: LogFacts, offset: int, problem: str) -> None:
-    """The lake's offset counts where the log has what was consumed there; else everything is read again, loudly."""
+def test_resume_offset_is_the_lakes_unless_the_log_no_longer_matches(
+    head: Head | None, facts: LogFacts, offset: int, problem: str
+) -> None:
     found, text = resume_at(0, head, facts)
     assert found == offset
     assert problem in text
     assert bool(text) == bool(problem)
 
 
-def test_facts_of_a_log() -> None:
-    """Topic id, first and last offset, and the checksum of the record before the lake's offset, if still there."""
+def test_partition_info_has_topic_id_offsets_and_last_checksum() -> None:
     log = MemoryLog()
     log.append(0, b"a", b"b", b"c")
     second = log.records[0][1]
@@ -60,9 +60,7 @@ def test_facts_of_a_log() -> None:
     assert read_facts(log, 0, Head(offset=9)) == LogFacts(log.id, 2, 3, None)
 
 
-def test_a_fold_is_restored_and_reads_again_after_a_rewind() -> None:
-    """The state has its acknowledgements; after a rewound log it starts over at the log's start, and doubles stay
-    doubles."""
+def test_dedup_state_is_restored_and_drops_duplicates_after_a_rewind() -> None:
     dedup = PartitionDedup(0, ALL_MINE)
     header, _ = decode_header(readings_message("pi", 1))
     dedup.apply(99, 0, header)
@@ -77,9 +75,11 @@ def test_a_fold_is_restored_and_reads_again_after_a_rewind() -> None:
     assert partition.dedup.acknowledged("pi", epoch()) == 1
 
 
-def test_a_marker_that_the_log_has_lost_does_not_count_when_it_is_read_again() -> None:
-    """The lake had a shard come back by a marker that is gone with the log's end, and the log's beginning, where it was
-    given up, is deleted. The bridges know: its records here are void, and land from where it is now."""
+def test_marker_lost_from_the_log_is_ignored_when_rereading() -> None:
+    """The IN marker that returned the shard was truncated, and the OUT marker was deleted with the start of the log.
+
+    Only the bridges' checkpoint shows that the shard's records in this partition must be ignored.
+    """
     given_up, _ = decode_header(encode_marker(Kind.OUT, shard=shard_of("pi"), table_number=2))
     back = encode_marker(Kind.IN, shard=shard_of("pi"), table_number=3, out_partition=1, out_offset=9, state=b"\x90")
     bridges, lake = PartitionDedup(0, ALL_MINE), PartitionDedup(0, ALL_MINE)
@@ -96,14 +96,12 @@ def test_a_marker_that_the_log_has_lost_does_not_count_when_it_is_read_again() -
     assert partition.dedup.acknowledged("pi", epoch()) == 1
 
 
-def test_a_new_partition_starts_with_table_1() -> None:
-    """Without a chain the dedup state owns the shards that table 1 gives the partition."""
+def test_new_partition_owns_the_shards_of_the_first_table() -> None:
     partition, problem = restore(3, Head(0, 0, "", None, b""), LogFacts("t", 0, 0, None), tuple(3 for _ in range(256)))
     assert (partition.offset, partition.transaction, problem) == (0, 0, "")
     assert partition.dedup.owns("pi")
 
 
-def test_a_damaged_state_is_an_error() -> None:
-    """Nothing is guessed from a state that does not check."""
+def test_damaged_dedup_state_raises_decode_error() -> None:
     with pytest.raises(DecodeError, match="damaged"):
         restore(0, Head(), LogFacts("t", 0, 200, 5), ALL_MINE)

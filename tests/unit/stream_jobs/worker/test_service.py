@@ -1,4 +1,4 @@
-"""The worker's service on a log and a lake in memory: pace, bounds, assignments, fencing, lakes that cannot."""
+"""Tests for `WorkerService` on an in-memory log and lake: timing, limits, rebalances, fencing and outages."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MIB = 1 << 20
 
 
 class World:
-    """A worker, its log and lake, and a source that delivers what the worker seeks to."""
+    """A worker with its log and lake. It also acts as the worker's record source."""
 
     def __init__(self, partitions: int = 1, lake: MemoryLake | None = None, **settings: Any) -> None:
         self.log = MemoryLog(partitions)
@@ -36,7 +36,7 @@ class World:
         self.service = self.worker()
 
     def worker(self) -> WorkerService:
-        """A further worker process on the same log and lake."""
+        """Create another worker on the same log and lake."""
 
         def make_writer(clock: Any, alarm: Callable[[str], None]) -> LakeWriter:
             return LakeWriter(
@@ -46,16 +46,16 @@ class World:
         return WorkerService(self.settings, make_writer, self, self.reports.append)
 
     async def seek(self, positions: Mapping[int, int]) -> None:
-        """What the worker asks for."""
+        """Record the worker's seek and move to those offsets."""
         self.sought.append(dict(positions))
         self.positions.update(positions)
 
     def end_offset(self, partition: int) -> int | None:
-        """As the log has it, or as a test says."""
+        """Return the log's end offset, unless the test has overridden it."""
         return self.ends.get(partition, self.log.offsets("", partition)[1])
 
     async def deliver(self, service: WorkerService | None = None) -> None:
-        """Hand over everything from the positions on, as a source does."""
+        """Offer all records from the current positions on."""
         for partition in sorted(self.positions):
             for record in list(self.log.read("", partition, self.positions[partition], 1 << 60)):
                 await (service or self.service).offer(
@@ -64,19 +64,19 @@ class World:
                 self.positions[partition] = record.offset + 1
 
     def batches(self, count: int, rows: int = 3) -> list[tuple[str, int, int]]:
-        """Append that many batches of two devices; (device, seq, rows) of each."""
+        """Append batches of two devices, and return (device, seq, rows) for each."""
         made = [(f"dev-{n % 2}", n // 2 + 1, rows) for n in range(count)]
         for device, seq, n in made:
             self.log.append(0, readings_message(device, seq, rows=n))
         return made
 
     def written(self, expected: list[tuple[str, int, int]]) -> bool:
-        """Whether the lake has at least as many rows as expected."""
+        """Return True if the lake has at least the expected number of rows."""
         return self.lake.row_count("readings") >= sum(rows for _, _, rows in expected)
 
 
 def run(world: World, story: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run the worker beside the story, then stop it."""
+    """Run the worker during a test scenario, then stop it."""
 
     async def both() -> None:
         task = asyncio.create_task(world.service.run())
@@ -89,8 +89,7 @@ def run(world: World, story: Callable[[], Coroutine[Any, Any, None]]) -> None:
     asyncio.run(both())
 
 
-def test_what_is_offered_lands() -> None:
-    """Assigned partitions are read from the lake's offset, land, and the status tells about it."""
+def test_offered_records_are_written_and_reported_in_the_status() -> None:
     world = World()
     made = world.batches(10)
 
@@ -112,8 +111,7 @@ def test_what_is_offered_lands() -> None:
     assert last["freshness"]["p50_s"] is not None
 
 
-def test_nothing_is_reported_before_the_first_assignment() -> None:
-    """A worker is ready when it knows its partitions, also when it has none."""
+def test_no_status_is_reported_before_the_first_assignment() -> None:
     world = World()
 
     async def story() -> None:
@@ -126,8 +124,7 @@ def test_nothing_is_reported_before_the_first_assignment() -> None:
     run(world, story)
 
 
-def test_records_repeated_and_left_out() -> None:
-    """Repeated records are dropped; after a record left out the worker seeks back once, and everything lands once."""
+def test_repeated_records_are_dropped_and_a_skipped_one_causes_a_seek() -> None:
     world = World()
     made = world.batches(6)
 
@@ -144,8 +141,7 @@ def test_records_repeated_and_left_out() -> None:
     assert world.lake.identities() == expected_rows(made)
 
 
-def test_a_full_buffer_holds_the_source_back() -> None:
-    """While the lake cannot, the buffer fills up to its bound and `offer` waits; then everything lands."""
+def test_full_buffer_blocks_offer_until_the_lake_recovers() -> None:
     world = World(buffer_bytes_max=2 * MIB, step_bytes_max=MIB)
     made = world.batches(150, rows=1000)
     world.lake.prepare_errors = [RetryError("disk full")] * 10_000
@@ -169,9 +165,7 @@ def test_a_full_buffer_holds_the_source_back() -> None:
     assert world.reports[-1]["waiting_for"] == ""
 
 
-def test_a_fenced_worker_takes_up_again() -> None:
-    """When another one moved the chain, the worker drops its state, reads the chain and seeks; nothing is written
-    twice."""
+def test_fenced_worker_restores_its_partitions_and_writes_no_duplicates() -> None:
     world = World()
     made = world.batches(8)
 
@@ -199,8 +193,7 @@ def test_a_fenced_worker_takes_up_again() -> None:
     assert world.reports[-1]["fenced"] == 1
 
 
-def test_a_worker_without_records_sees_that_another_took_over() -> None:
-    """It looks now and then, and takes up where the other is: its status tells no old lag."""
+def test_idle_worker_catches_up_with_another_workers_position() -> None:
     world = World()
     made = world.batches(4)
 
@@ -219,8 +212,7 @@ def test_a_worker_without_records_sees_that_another_took_over() -> None:
     run(world, story)
 
 
-def test_a_revoked_partition_gives_up_waiting() -> None:
-    """A step that waits for the lake ends when its partitions are taken away; the next owner lands its records."""
+def test_revocation_aborts_a_micro_batch_that_waits_for_the_lake() -> None:
     world = World()
     made = world.batches(4)
     world.lake.decide_errors = [RetryError("no answer")] * 3
@@ -240,8 +232,7 @@ def test_a_revoked_partition_gives_up_waiting() -> None:
 
 
 @pytest.mark.slow
-def test_applying_that_fails_is_repeated() -> None:
-    """A decided transaction becomes visible when the lake can again, though nothing new comes."""
+def test_failed_publish_is_retried_without_new_records() -> None:
     world = World()
     made = world.batches(2)
 
@@ -258,8 +249,7 @@ def test_applying_that_fails_is_repeated() -> None:
 
 
 @pytest.mark.slow
-def test_an_assignment_waits_for_the_log_and_then_gives_up() -> None:
-    """A log that does not answer is asked again; after lake_timeout_s the worker ends, saying what to look at."""
+def test_assignment_retries_an_unavailable_log_until_the_timeout() -> None:
     world = World(lake_timeout_s=DEADLINE_S)
     world.log.failures = 2
 
@@ -284,8 +274,7 @@ def test_tick_after_the_writer_was_closed_starts_nothing() -> None:
     assert writer._applying is None
 
 
-def test_a_newer_assignment_wins() -> None:
-    """An assignment that waits is given up by the next one."""
+def test_new_assignment_aborts_the_pending_one() -> None:
     world = World(2)
     world.log.failures = 10_000
 
@@ -300,8 +289,7 @@ def test_a_newer_assignment_wins() -> None:
     run(world, story)
 
 
-def test_a_rewound_log_is_read_again_and_reported() -> None:
-    """A log that ends before the lake's offset raises an alarm; what it has is read again and lands once."""
+def test_rewound_log_raises_an_alert_and_is_reread_without_duplicates() -> None:
     world = World()
     made = world.batches(6)
 
@@ -322,8 +310,8 @@ def test_a_rewound_log_is_read_again_and_reported() -> None:
     assert "rewound" in world.reports[-1]["alarms"][0]["text"]
 
 
-def test_what_was_dropped_on_the_way_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing comes behind it that would show that it is missing."""
+def test_records_dropped_by_the_consumer_are_refetched_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No later record arrives to reveal the gap."""
     monkeypatch.setattr("stream_jobs.worker.service._LOOK_INTERVAL_S", 0.01)
     world = World()
 
@@ -337,8 +325,7 @@ def test_what_was_dropped_on_the_way_is_read_again(monkeypatch: pytest.MonkeyPat
     run(world, story)
 
 
-def test_a_log_made_anew_is_read_from_its_start() -> None:
-    """Another topic id at an assignment: alarm, read from the start, doubles removed by the dedup state."""
+def test_recreated_topic_is_reread_from_the_start_without_duplicates() -> None:
     world = World()
     made = world.batches(4)
 
@@ -359,8 +346,7 @@ def test_a_log_made_anew_is_read_from_its_start() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_workers_killed_and_lakes_failing_at_random(seed: int) -> None:
-    """Workers that vanish at any moment, overlapping owners and failing lake calls: each row lands exactly once."""
+def test_each_row_is_written_once_despite_random_kills_and_lake_failures(seed: int) -> None:
     print(f"seed {seed}")
     rng = random.Random(seed)
     lake = MemoryLake()
@@ -402,8 +388,7 @@ def test_workers_killed_and_lakes_failing_at_random(seed: int) -> None:
     assert lake.identities() == expected_rows(made)
 
 
-def test_what_comes_after_the_end_is_no_failure() -> None:
-    """Under load a step may wait for its turn while the worker ends: what it would land is left to the next start."""
+def test_micro_batch_that_is_queued_at_shutdown_is_not_an_error() -> None:
     world = World()
 
     async def story() -> None:
@@ -414,8 +399,7 @@ def test_what_comes_after_the_end_is_no_failure() -> None:
     asyncio.run(story())
 
 
-def test_what_a_person_has_to_fix_ends_the_worker_with_its_reason() -> None:
-    """A step's StopError comes out of `run`, so that the process says it."""
+def test_stop_error_in_a_micro_batch_propagates_from_run() -> None:
     world = World()
     world.batches(2)
 
@@ -432,8 +416,7 @@ def test_what_a_person_has_to_fix_ends_the_worker_with_its_reason() -> None:
 
 
 @pytest.mark.parametrize(("rows", "intervals"), [(1, 4), (8_000, 1)])
-def test_little_lands_in_fewer_transactions(rows: int, intervals: int) -> None:
-    """After a transaction a small batch waits four intervals, a large one only one."""
+def test_low_traffic_spaces_micro_batches_further_apart(rows: int, intervals: int) -> None:
     world, clock = World(commit_interval_s=0.05), ManualClock()
     world.service._clock = clock
 

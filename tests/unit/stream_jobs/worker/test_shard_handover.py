@@ -1,4 +1,4 @@
-"""The worker at an IN marker: it waits for the lake, other partitions go on, and it goes on by itself."""
+"""Tests that a partition waits at an IN marker until the lake has the old partition, while others continue."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SHARD = shard_of(DEVICE)
 
 
 def _moved(world: World, batches: int = 3, after: int = 2) -> list[tuple[str, int, int]]:
-    """A device's batches in partition 0 up to OUT, and after IN in partition 1, beside another device's there."""
+    """Move a device from partition 0 to partition 1, with batches on both sides and another device in partition 1."""
     made = []
     dedup = PartitionDedup(0, first_table(2).partitions)
     for seq in range(1, batches + 1):
@@ -45,8 +45,7 @@ def _moved(world: World, batches: int = 3, after: int = 2) -> list[tuple[str, in
     return [*made, (OTHER, 1, 2), (OTHER, 2, 2)]
 
 
-def test_a_worker_waits_at_in_until_the_other_partition_is_in_the_lake() -> None:
-    """Partition 1 alone lands what is before IN and no more; when partition 0 has written OUT, it goes on itself."""
+def test_partition_waits_at_in_marker_until_the_old_partition_is_written() -> None:
     world = World(partitions=2)
     made = _moved(world)
 
@@ -59,7 +58,7 @@ def test_a_worker_waits_at_in_until_the_other_partition_is_in_the_lake() -> None
         assert world.service._fields("")["moving"] == [
             f"partition 1 waits at 1 for shard {SHARD} of partition 0 up to 3"
         ]
-        # Another worker's chain of partition 0 gets past OUT.
+        # Another worker advances partition 0 past the OUT marker.
         other = world.worker()
         await other.assigned([0])
         for record in world.log.records[0]:
@@ -76,8 +75,7 @@ def test_a_worker_waits_at_in_until_the_other_partition_is_in_the_lake() -> None
     assert seqs == [1, 2, 3, 4, 5]
 
 
-def test_both_partitions_in_one_worker_and_one_step() -> None:
-    """OUT and IN come in the same step: IN waits for the next, nothing hangs, all land once and in order."""
+def test_out_and_in_markers_in_one_micro_batch_do_not_deadlock() -> None:
     world = World(partitions=2)
     made = _moved(world)
 
@@ -93,8 +91,7 @@ def test_both_partitions_in_one_worker_and_one_step() -> None:
     assert world.lake.identities() == expected_rows(made)
 
 
-def test_a_held_partition_leaves_room_for_the_others() -> None:
-    """What is behind IN is dropped and not taken, so that the buffer cannot be full of it."""
+def test_paused_partition_does_not_fill_the_buffer() -> None:
     buffer = Buffer(10_000)
     buffer.expect({0: 0, 1: 0})
     for offset in range(5):
@@ -115,9 +112,7 @@ def _head(dedup: PartitionDedup, topic_id: str, last_record_crc: int = 0) -> Lin
     )  # fmt: skip
 
 
-def test_what_ends_a_wait() -> None:
-    """The chain's offset beyond OUT, unless the log was truncated and has other records there; a state that has given
-    the shard up (a rewound log); OUT deleted from the log."""
+def test_handover_completes_once_out_marker_is_consumed_or_deleted() -> None:
     log = MemoryLog(2)
     log.append(0, *[b"x"] * 12)
     waiting = Waiting(1, 0, SHARD, 2, 0, 10)
@@ -149,9 +144,7 @@ def test_what_ends_a_wait() -> None:
     assert handovers.passed(waiting, log.id)
 
 
-def test_a_shard_goes_on_from_what_the_lake_has() -> None:
-    """The log was truncated and OUT and IN are written anew, with less than had been written by way of the old
-    partition."""
+def test_shard_resumes_from_the_lakes_seqs_after_log_truncation() -> None:
     table = first_table(2).partitions
     name = next(f"dev-{n}" for n in range(100) if table[shard_of(f"dev-{n}")] == 0)
     old, new, shard = PartitionDedup(0, table), PartitionDedup(1, table), shard_of(name)
@@ -176,8 +169,7 @@ def _header(kind: Kind, number: int) -> Header:
     return message_header(encode_marker(kind, shard=SHARD, table_number=number))
 
 
-def test_only_in_markers_are_waited_at() -> None:
-    """Batches, OUT, garbage that begins like a marker: none of them."""
+def test_only_in_markers_start_a_handover() -> None:
     assert waiting_at(Record(1, 0, 0, readings_message(DEVICE, 1, epoch_id=epoch()))) is None
     assert waiting_at(Record(1, 0, 0, encode_marker(Kind.OUT, shard=1, table_number=2))) is None
     assert waiting_at(Record(1, 0, 0, b"\xedG\0\0\5")) is None
@@ -185,8 +177,7 @@ def test_only_in_markers_are_waited_at() -> None:
     assert found == Waiting(1, 7, 1, 2, 3, 9)
 
 
-def test_each_in_goes_on_from_what_the_lake_has_then() -> None:
-    """Two shards leave one partition, and the lake has written more between their IN markers."""
+def test_each_in_marker_uses_the_lakes_latest_state() -> None:
     table = first_table(2).partitions
     names = [f"dev-{n}" for n in range(100) if table[shard_of(f"dev-{n}")] == 0][:2]
     old, new, log, heads = PartitionDedup(0, table), PartitionDedup(1, table), MemoryLog(2), dict[int, Link]()

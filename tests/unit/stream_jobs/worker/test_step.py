@@ -1,4 +1,4 @@
-"""One step of the worker on records: known rows, duplicates, gaps, and everything a log may hold that is no batch."""
+"""Tests for processing one micro-batch: valid rows, duplicates, gaps and undecodable records."""
 
 from __future__ import annotations
 
@@ -33,31 +33,31 @@ from tests.kit.worker_world import (
 
 
 def step(records: list[Record], dedup: PartitionDedup | None = None, job: Job | None = None) -> StepResult:
-    """One step of the default job over records of partition 0."""
+    """Process records of partition 0 as one micro-batch of the default job."""
     return run_step(job or default_job, {0: dedup or PartitionDedup(0, ALL_MINE)}, {0: records}, Phases())
 
 
 def written(result: StepResult) -> list[tuple[Any, ...]]:
-    """Identities and values in `readings`."""
+    """Return the identities and values of the rows in `readings`."""
     table = result.appends.get("readings")
     rows = [] if table is None else table.to_pylist()
     return sorted((r["device"], r["epoch"], r["seq"], r["row"], r["value"]) for r in rows)
 
 
 def letters(result: StepResult) -> list[dict[str, Any]]:
-    """The rows of `dead_letters`."""
+    """Return the rows of `dead_letters`."""
     table = result.appends.get("dead_letters")
     found: list[dict[str, Any]] = [] if table is None else table.to_pylist()
     return found
 
 
 def damaged(message: bytes, at: int) -> bytes:
-    """`message` with one bit changed."""
+    """Return `message` with one bit flipped."""
     return message[:at] + bytes([message[at] ^ 1]) + message[at + 1 :]
 
 
 def with_header(message: bytes, **positions: int) -> bytes:
-    """`message` with bytes of its header set, and the header's checksum made right."""
+    """Return `message` with some header bytes replaced and the header's checksum corrected."""
     size = int.from_bytes(message[2:4], "little")
     head = bytearray(message[: size - 4])
     for position, value in positions.items():
@@ -70,9 +70,7 @@ def _message(stream: str, seq: int, columns: list[Column]) -> bytes:
     return wire.encode_batch(body, device="pi", epoch=epoch(), seq=seq, rows=columns[0].rows, stream=stream)
 
 
-def test_rows_of_an_unset_clock() -> None:
-    """A mark of a device lands with its row, whatever the stream, and keeps the row out of all minutes; numbers in a
-    column of that name are no mark."""
+def test_rows_from_an_unset_clock_keep_their_mark_and_are_not_aggregated() -> None:
 
     def levels(seq: int, *marks: Column) -> bytes:
         return _message("levels", seq, [timestamps("ts", [1, 2]), floats("level", [0.5, 1.5]), *marks])
@@ -93,8 +91,7 @@ def test_rows_of_an_unset_clock() -> None:
     assert all(len(ts) == len(received) for ts, received in result.samples)
 
 
-def test_each_batch_lands_once_whatever_the_order() -> None:
-    """Batches of several devices, sent twice and in disorder, land exactly as the dedup state accepts them (seed 7)."""
+def test_duplicated_and_reordered_batches_are_written_once() -> None:
     batches = [(f"dev-{n}", seq, 2 + n) for n in range(4) for seq in range(1, 6)]
     messages = [readings_message(device, seq, rows=rows) for device, seq, rows in batches]
     sent = messages * 3
@@ -107,8 +104,7 @@ def test_each_batch_lands_once_whatever_the_order() -> None:
     assert "dead_letters" not in result.appends
 
 
-def test_the_same_rows_however_the_log_is_cut() -> None:
-    """Cutting the records into steps at any place gives the same rows, state included."""
+def test_rows_and_state_do_not_depend_on_micro_batch_boundaries() -> None:
     messages = [readings_message(f"dev-{n % 3}", n // 3 + 1) for n in range(12)]
     records = records_of(0, [*messages[:8], *messages[2:]])
     whole_dedup = PartitionDedup(0, ALL_MINE)
@@ -120,8 +116,7 @@ def test_the_same_rows_however_the_log_is_cut() -> None:
         assert dedup.to_bytes() == whole_dedup.to_bytes()
 
 
-def test_partials_of_a_minute() -> None:
-    """The default job appends count, sum, minimum and maximum a device, name and minute."""
+def test_default_job_aggregates_per_device_name_and_minute() -> None:
     body = wire.encode_columns(
         [
             timestamps("ts", [NOW_US, NOW_US + 1, NOW_US + 120_000_000]),
@@ -136,9 +131,7 @@ def test_partials_of_a_minute() -> None:
     ]  # fmt: skip
 
 
-def test_what_nobody_can_decode_is_a_dead_letter_and_the_rest_lands() -> None:
-    """Damaged header or body, unknown body version, unknown coding, wrong schema, unknown stream: each is kept whole
-    with its reason and place, takes its seq, and the batches around it land."""
+def test_undecodable_records_become_dead_letters_and_the_rest_is_written() -> None:
     good = readings_message("pi", 1)
     no_columns = wire.encode_columns([integers("value", [1])])
     wrong_type = [timestamps("ts", [1]), floats("name", [1.0]), floats("value", [1.0])]
@@ -173,8 +166,7 @@ def test_what_nobody_can_decode_is_a_dead_letter_and_the_rest_lands() -> None:
         assert found[offset]["received_at"].timestamp() == NOW_US // 1_000_000 + offset
 
 
-def test_what_a_bridge_put_aside_says_whether_it_is_whole() -> None:
-    """Of a long payload the bridge keeps the beginning."""
+def test_bridge_dead_letter_says_if_its_payload_was_truncated() -> None:
     kept = [b"x", bytes(PAYLOAD_BYTES_MAX + 1)]
     found = letters(
         step(records_of(0, [encode_dead_letter(each, topic="t", reason="odd", time_us=1) for each in kept]))
@@ -185,7 +177,7 @@ def test_what_a_bridge_put_aside_says_whether_it_is_whole() -> None:
 
 
 class _Armed:
-    """Unpickling this touches a file."""
+    """An object that creates a file when it is unpickled."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -194,8 +186,7 @@ class _Armed:
         return Path.touch, (self.path,)
 
 
-def test_a_pickled_message_is_a_dead_letter_and_runs_nothing(tmp_path: Path) -> None:
-    """Pickle bytes, alone or as a batch's body, are kept as dead letters and nothing they say happens."""
+def test_pickled_message_becomes_a_dead_letter_and_is_not_executed(tmp_path: Path) -> None:
     armed = pickle.dumps(_Armed(tmp_path / "touched"))
     in_body = wire.encode_batch(armed, device="pi", epoch=epoch(), seq=1, rows=1, stream="readings")
     result = step(records_of(0, [armed, in_body]))
@@ -205,8 +196,7 @@ def test_a_pickled_message_is_a_dead_letter_and_runs_nothing(tmp_path: Path) -> 
     assert (tmp_path / "touched").exists()
 
 
-def test_skips_are_counted_once() -> None:
-    """A gap record's rows are noted by stream for the seqs it newly covers, and only once."""
+def test_gap_record_counts_only_newly_covered_seqs() -> None:
     skip = wire.encode_skip(
         device="pi", epoch=epoch(), seq_first=1, seq_last=4, reason=Reason.DROPPED,
         skipped=[
@@ -222,8 +212,7 @@ def test_skips_are_counted_once() -> None:
     assert result.skipped_rows == 13
 
 
-def test_a_damaged_skip_record_still_skips() -> None:
-    """A gap record whose list is damaged covers its seqs: a dead letter, and an entry of unknown rows."""
+def test_damaged_gap_record_still_covers_its_seqs() -> None:
     skip = wire.encode_skip(
         device="pi", epoch=epoch(), seq_first=1, seq_last=1, reason=Reason.DAMAGED, skipped=[Skipped(1, "readings", 10)]
     )
@@ -233,8 +222,7 @@ def test_a_damaged_skip_record_still_skips() -> None:
     assert written(result) == expected_rows([("pi", 2, 3)])
 
 
-def test_records_of_a_forgotten_epoch_are_dead_letters() -> None:
-    """What an old copy of a spool sends after its epoch was closed and forgotten is kept apart."""
+def test_records_of_a_forgotten_epoch_become_dead_letters() -> None:
     messages = [
         readings_message("pi", 1),
         wire.encode_close(device="pi", epoch=epoch(), seq_last=1),
@@ -247,8 +235,7 @@ def test_records_of_a_forgotten_epoch_are_dead_letters() -> None:
     assert "closed and forgotten" in letters(result)[0]["reason"]
 
 
-def test_a_step_that_raises_leaves_the_raw_rows() -> None:
-    """A failing step's batches become dead letters with the traceback; the other steps append their rows."""
+def test_failing_step_does_not_affect_other_steps() -> None:
     job = Job("readings")
     job.step(stream="readings", table="readings")(lambda rows: rows)
 
@@ -267,8 +254,7 @@ def test_a_step_that_raises_leaves_the_raw_rows() -> None:
     assert (result.rows, result.batches) == (9, 3)
 
 
-def test_rows_that_no_step_took_are_not_counted() -> None:
-    """What landed is what a table got, not what the worker read."""
+def test_rows_that_every_step_rejects_are_not_counted() -> None:
     job = Job("readings")
 
     @job.step(stream="readings", table="readings")
@@ -281,8 +267,7 @@ def test_rows_that_no_step_took_are_not_counted() -> None:
     assert (result.rows, result.batches, result.dead_letters) == (6, 2, 1)
 
 
-def test_a_batch_that_arrow_refuses_is_found_among_good_ones() -> None:
-    """One batch with a code beyond its dictionary, among many of the same entries, alone does not land."""
+def test_batch_that_arrow_rejects_is_isolated_from_valid_ones() -> None:
     bad = Column("name", "dictionary", 3, None, (bytes([0, 1, 3]),), ("cpu", "memory", "disk"), 1)
     columns = [timestamps("ts", [1, 2, 3]), bad, floats("value", [1.0, 2.0, 3.0])]
     message = wire.encode_batch(
@@ -295,16 +280,14 @@ def test_a_batch_that_arrow_refuses_is_found_among_good_ones() -> None:
 
 
 @pytest.mark.parametrize("rows", [1, 1000])
-def test_phases_are_measured(rows: int) -> None:
-    """Every phase of a step has its CPU seconds."""
+def test_every_phase_is_timed(rows: int) -> None:
     phases = Phases()
     records = records_of(0, [readings_message("pi", 1, rows=rows)])
     run_step(default_job, {0: PartitionDedup(0, ALL_MINE)}, {0: records}, phases)
     assert set(phases.cpu_s) == set(phases.elapsed_s) == {"fold", "decode", "arrow", "steps"}
 
 
-def test_rows_from_files_say_nothing_of_freshness() -> None:
-    """They are as old as their file; those of functions that come with them count."""
+def test_imported_rows_are_not_sampled_for_latency() -> None:
     old = readings_message("archive", 1, function="import")
     result = step(records_of(0, [old, readings_message("archive", 2, function="replay")]))
     assert sum(len(ts) for ts, _ in result.samples) == 0

@@ -1,4 +1,4 @@
-"""A transaction is repeated while the lake cannot, and given up when nobody waits for it."""
+"""Tests for committing a micro-batch, with retries and fencing."""
 
 from __future__ import annotations
 
@@ -21,20 +21,18 @@ from tests.kit.worker_world import ALL_MINE, Link, MemoryLake, readings_message
 
 
 def once(action: Callable[[], Any]) -> Any:
-    """No repetition."""
+    """Call the action without retrying."""
     return action()
 
 
 def partition(offset: int = 5, transaction: int = 0) -> Partition:
-    """A partition at `offset`."""
+    """Build a partition at `offset`."""
     found = Partition(0, PartitionDedup(0, ALL_MINE), transaction, "t", 9)
     found.dedup.next_offset = offset
     return found
 
 
-def test_a_commit_moves_the_chain() -> None:
-    """The link has the origin, the next offset, the last record's checksum and the dedup state; then this is the
-    origin."""
+def test_commit_advances_the_consumer_position() -> None:
     lake, mine = MemoryLake(), partition()
     number = commit(lake, {}, [mine], job="j", phases=Phases(), retry=once, link=Link)
     head = lake.chain("j", 0)
@@ -46,8 +44,7 @@ def test_a_commit_moves_the_chain() -> None:
     assert commit(lake, {}, [mine], job="j", phases=Phases(), retry=once, link=Link) == number + 1
 
 
-def test_an_old_origin_is_fenced() -> None:
-    """Who works on a state that is not the chain's last changes nothing."""
+def test_commit_from_a_stale_position_is_fenced() -> None:
     lake = MemoryLake()
     for transaction in (0, 1):
         commit(lake, {}, [partition(5 + transaction, transaction)], job="j", phases=Phases(), retry=once, link=Link)
@@ -56,8 +53,7 @@ def test_an_old_origin_is_fenced() -> None:
     assert lake.transactions == 2
 
 
-def test_repeated_until_it_works() -> None:
-    """RetryErrors are reported and repeated after a pause that a wake-up shortens; success reports an empty text."""
+def test_retry_reports_each_error_until_the_action_succeeds() -> None:
     told: list[str] = []
     set_at_pauses: list[bool] = []
 
@@ -79,8 +75,7 @@ def test_repeated_until_it_works() -> None:
     assert set_at_pauses == [True] * 3
 
 
-def test_given_up() -> None:
-    """As soon as nobody waits, the repetition ends with GivenUpError."""
+def test_retry_stops_when_the_caller_aborts() -> None:
     woken = threading.Event()
 
     def action() -> int:
@@ -91,9 +86,7 @@ def test_given_up() -> None:
 
 
 @pytest.mark.slow
-def test_a_large_state_is_kept_as_what_changed(tmp_path: Path) -> None:
-    """Of 2,000 devices, 60 are heard between two transactions: that costs little, and whoever takes the partition up
-    has all of them; now and then the whole is written anew."""
+def test_large_dedup_state_is_stored_as_deltas_with_periodic_full_copies(tmp_path: Path) -> None:
     with open_commits(tmp_path / "lake", create=True) as lake:
         mine, offset, wholes = partition(0), 0, 0
         for number in range(1, 45):

@@ -1,4 +1,4 @@
-"""A worker without partitions ends when the group has left some to nobody, and only then."""
+"""Tests that a worker without partitions exits if, and only if, some partitions have no owner."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from stream_jobs.worker.unowned_partitions import watch_orphans
 
 
 def answering(answers: list[set[int] | Exception]) -> Callable[[], set[int]]:
-    """One answer after the other, the last for ever."""
+    """Return a function that gives each response in turn, and then repeats the last."""
     turns: Iterator[set[int] | Exception] = iter(answers)
     last: list[set[int] | Exception] = []
 
@@ -26,7 +26,7 @@ def answering(answers: list[set[int] | Exception]) -> Callable[[], set[int]]:
 
 
 def watched(owns_any: bool, answers: list[set[int] | Exception]) -> None:
-    """Watch until every answer was given and the last one repeated; return if no fault was found."""
+    """Run the watcher until the last response has been repeated. Return if it raised nothing."""
     rounds = 0
 
     class EnoughError(Exception):
@@ -43,22 +43,18 @@ def watched(owns_any: bool, answers: list[set[int] | Exception]) -> None:
         asyncio.run(watch_orphans(counting, answering(answers), 0.001))
 
 
-def test_partitions_that_stay_without_an_owner_end_the_worker() -> None:
-    """Two answers in a row name partition 2: the message says which, and what happens next."""
+def test_worker_stops_when_a_partition_is_unowned_twice_in_a_row() -> None:
     with pytest.raises(StopError, match=r"partitions \[2\] belong to no worker.*started again"):
         watched(False, [{1, 2}, {2, 3}])
 
 
-def test_a_spare_worker_waits_without_ending() -> None:
-    """More workers than partitions is no fault."""
+def test_spare_worker_keeps_running_when_all_partitions_are_owned() -> None:
     watched(False, [set()])
 
 
-def test_a_rebalance_under_way_and_a_log_that_does_not_answer_are_no_fault() -> None:
-    """One answer alone says nothing, nor does an error between two."""
+def test_rebalance_or_unavailable_log_does_not_stop_the_worker() -> None:
     watched(False, [{1}, set(), {1}, RetryError("the log is away"), {1}, set()])
 
 
-def test_a_worker_with_partitions_does_not_ask() -> None:
-    """Who owns something is not the one to judge the rest."""
+def test_worker_with_partitions_does_not_query_the_group() -> None:
     watched(True, [{1}])
