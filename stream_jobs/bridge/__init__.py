@@ -1,12 +1,17 @@
-"""The bridge: takes devices' batches from MQTT, appends them to the log, and tells devices what is durable.
+"""The bridge receives batches from devices over MQTT, appends them to Kafka, and acknowledges what is durable.
 
-    brokers, broker_connection   MQTT; paho is imported by `paho_client` only
-    receiving, hellos, answers   what devices send, and what they are told
-    partition_bridge             which messages are appended
-    bridge_log                   the log: `followed_partition` for each partition, `checkpointing`, `mover` for shards
-    serving                      which shards this bridge has
+    service               the process and its event loop
+    broker_pool           the connections to the MQTT brokers
+    message_handler       handles each incoming MQTT message
+    device_hellos         answers the hello that a device sends when it connects
+    acknowledgements      schedules acknowledgements to devices
+    partition_state       decides which messages are appended
+    log_writer            appends to the message log, with one `partition_reader` for each partition
+    checkpoint_schedule   writes checkpoints of the deduplication state
+    shard_assignment      decides which shards this bridge serves
+    shard_mover           moves shards between partitions
 
-docs/internals/acknowledgements.md has the protocol.
+docs/internals/acknowledgements.md describes the protocol. In the code, `epoch` is the id of a producer session.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Which device is told which acknowledgements, and when: collected over a flush, repeated at most so often.
+"""Collect acknowledgements for devices and send them together at each flush.
 
-A bridge answers only devices whose hello it saw, with the nonce of the last one and through the broker it came by.
+A bridge only acknowledges to devices whose hello it has received. The acknowledgement carries the nonce of the last
+hello and goes through the broker that delivered that hello.
 
-**Delivery**: an answer that is lost is asked for again by the device's stall timer. **Bounds**: `devices_max`
-nonces (the longest unheard is forgotten, its device says hello again); HELLO_EPOCHS_MAX epochs in one message,
-the rest in the next flush.
+Guarantees: if an acknowledgement is lost, the device asks again when its stall timer expires.
+
+Limits: nonces are stored for `devices_max` devices. Beyond that, the device with the oldest hello is evicted and has to
+send a hello again. One message covers at most HELLO_EPOCHS_MAX producer sessions; the others follow in the next flush.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ __all__ = ["Answers"]
 
 
 class Answers:
-    """What is due to whom."""
+    """The acknowledgements that are due to each device."""
 
     def __init__(self, devices_max: int, repeat_interval_s: float) -> None:
         self._devices_max = devices_max
@@ -30,35 +32,35 @@ class Answers:
 
     @property
     def devices(self) -> int:
-        """How many devices' nonces are known."""
+        """The number of devices whose nonce is stored."""
         return len(self._nonces)
 
     @property
     def due(self) -> int:
-        """How many devices have an answer to come."""
+        """The number of devices that have an acknowledgement pending."""
         return len(self._due)
 
     def hello(self, device: str, nonce: bytes, source: int = 0) -> None:
-        """Remember the nonce of the device's connection, and the broker that it has it to."""
+        """Store the nonce of the device's connection, and `source`, the index of the broker that it is connected to."""
         self._nonces[device] = nonce, source
         self._nonces.move_to_end(device)
         if len(self._nonces) > self._devices_max:
-            forgotten, _ = self._nonces.popitem(last=False)
-            self._due.pop(forgotten, None)
-            self._repeated_at_s.pop(forgotten, None)
+            evicted, _ = self._nonces.popitem(last=False)
+            self._due.pop(evicted, None)
+            self._repeated_at_s.pop(evicted, None)
 
     def greet(self, device: str) -> None:
-        """Its hello names no epoch. The next flush answers it all the same: it waits to hear that somebody is there."""
+        """Schedule a reply to a hello that lists no session, so that the device knows a bridge is listening."""
         if device in self._nonces:
             self._due.setdefault(device, {})
 
     def tell(self, device: str, epoch: int) -> None:
-        """The epoch's acknowledged seq goes into the next flush, if the device said hello."""
+        """Include the session's acknowledged seq in the next flush, provided that the device has sent a hello."""
         if device in self._nonces:
             self._due.setdefault(device, {})[epoch] = None
 
     def repeat(self, device: str, epoch: int, now_s: float) -> None:
-        """As `tell`, but at most once in `repeat_interval_s` for each device."""
+        """Call `schedule()`, but at most once per `repeat_interval_s` for each device."""
         last_s = self._repeated_at_s.get(device)
         if device in self._nonces and (last_s is None or now_s - last_s >= self._repeat_interval_s):
             self._repeated_at_s[device] = now_s
@@ -70,21 +72,24 @@ class Answers:
         time_us: int,
         send: Callable[[str, int, Acknowledgement], bool],
     ) -> int:
-        """Send what is due, to the devices of each broker until `send` says no; return how many messages went.
-        `acknowledged` gives the value now; None leaves the epoch out."""
+        """Send the pending acknowledgements and return the number of messages sent.
+
+        `acknowledged(device, epoch)` returns the current acknowledged seq, or None to leave the session out. Once
+        `send` returns False for a broker, the remaining devices of that broker wait for the next flush.
+        """
         sent = 0
-        full: set[int] = set()
+        full_brokers: set[int] = set()
         for device in list(self._due):
             nonce, source = self._nonces[device]
-            if source in full:
+            if source in full_brokers:
                 continue
             epochs = list(self._due[device])[: limits.HELLO_EPOCHS_MAX]
-            known = tuple((epoch, value) for epoch in epochs if (value := acknowledged(device, epoch)) is not None)
-            due = bool(known) or not epochs
-            if due and not send(device, source, make_acknowledgement(nonce, known, time_us)):
-                full.add(source)
+            seqs = tuple((epoch, seq) for epoch in epochs if (seq := acknowledged(device, epoch)) is not None)
+            should_send = bool(seqs) or not epochs
+            if should_send and not send(device, source, make_acknowledgement(nonce, seqs, time_us)):
+                full_brokers.add(source)
                 continue
-            sent += due
+            sent += should_send
             remaining = self._due[device]
             for epoch in epochs:
                 del remaining[epoch]

@@ -1,8 +1,10 @@
-"""When a bridge writes a partition's checkpoint, and which older ones it deletes.
+"""Decide when a bridge writes a checkpoint of a partition, and delete the older checkpoints.
 
-**Delivery**: a checkpoint is written from the dedup state only, after the log was asked whether it still has the last
-record in it. **Bounds**: a bridge takes no messages while it asks the log, so it remembers where its checkpoints are
-instead of reading them.
+Guarantees: a checkpoint contains only the deduplication state. It is written after verifying that the message log still
+has the last record of that state.
+
+A bridge receives no messages while it queries the log. It therefore remembers the positions of its checkpoints instead
+of reading them back.
 """
 
 from __future__ import annotations
@@ -31,40 +33,43 @@ _log = logging.getLogger(__name__)
 
 
 class PartitionCheckpoints:
-    """The checkpoints of one partition. `offset` is that of the last one."""
+    """Writes the checkpoints of one partition. `offset` is the offset that the latest checkpoint covers."""
 
-    def __init__(self, part: FollowedPartition, settings: BridgeSettings, tally: Tally) -> None:
-        self._part = part
+    def __init__(self, reader: FollowedPartition, settings: BridgeSettings, counters: Tally) -> None:
+        self._part = reader
         self._settings = settings
-        self._tally = tally
+        self._tally = counters
         self.offset = 0
         self._written_at_s = 0.0
         self._under_way = False
         self._kept: deque[int] = deque(maxlen=CHECKPOINTS_KEPT)
-        """Where in their topic the last ones are."""
+        """The offsets of the most recent checkpoints in the checkpoint topic."""
 
-    def taken_up(self, found: Restored, now_s: float) -> None:
-        """The partition was taken up from a checkpoint, or from its beginning."""
-        self.offset, self._written_at_s = found.dedup.next_offset - found.records_read, now_s
+    def taken_up(self, restored: Restored, now_s: float) -> None:
+        """Restart the schedule after the partition was restored from a checkpoint or read from its start."""
+        self.offset = restored.dedup.next_offset - restored.records_read
+        self._written_at_s = now_s
         self._kept.clear()
-        self._kept.extend(found.checkpoints)
+        self._kept.extend(restored.checkpoints)
 
     def due(self, now_s: float, *, all_changed: bool) -> bool:
-        """Whether it is time for the next (`all_changed`: whether anything came since the last)."""
+        """Return True if a checkpoint should be written now. With `all_changed`, any new record is enough."""
         if self._part.bridge is None or self._under_way:
             return False
         records = self._part.bridge.dedup.next_offset - self.offset
-        late = now_s - self._written_at_s >= self._settings.checkpoint_interval_s
-        return bool(records and (all_changed or late or records >= self._settings.checkpoint_records))
+        overdue = now_s - self._written_at_s >= self._settings.checkpoint_interval_s
+        return bool(records and (all_changed or overdue or records >= self._settings.checkpoint_records))
 
     def write(self, client: Client, now_s: float, append: Callable[[bytes], None]) -> None:
-        """Write one; `append` starts the append, and `answered` is told how it went. LogChangedError where the log is
-        not the one that the dedup state is of."""
+        """Start writing a checkpoint by calling `append`. The result must later be passed to `on_append_result()`.
+
+        Raise LogChangedError if the log no longer matches the deduplication state.
+        """
         part, bridge = self._part, self._part.bridge
         assert bridge is not None
         self._written_at_s = now_s
         if client.topic_id(LOG_BATCHES) != part.topic_id:
-            raise LogChangedError(f"{LOG_BATCHES} was made anew while the bridge was running")
+            raise LogChangedError(f"{LOG_BATCHES} was recreated while the bridge was running")
         part.read_back(bridge.dedup.next_offset)
         value = self._encoded(part.topic_id, bridge.dedup, part.last_crc)
         if value is not None:
@@ -73,16 +78,16 @@ class PartitionCheckpoints:
             self.offset = bridge.dedup.next_offset
             append(value)
 
-    def replace(self, client: Client, producer: Producer, found: Restored) -> None:
-        """Write one in the place of all that there are, which are of another history of the log."""
-        number = self._part.number
-        value = self._encoded(found.topic_id, found.dedup, found.last_crc)
+    def replace(self, client: Client, producer: Producer, restored: Restored) -> None:
+        """Write a checkpoint and delete all earlier ones, which date from before the log was truncated or recreated."""
+        partition = self._part.number
+        value = self._encoded(restored.topic_id, restored.dedup, restored.last_crc)
         if value is None:
-            return  # those of the other history stay, and are told apart by their last record
+            return  # The stale checkpoints stay. They are recognized by the checksum of their last record.
         crash_point("bridge.replace.before")
-        position = producer.append_now(LOG_CHECKPOINTS, number, None, value)
+        position = producer.append_now(LOG_CHECKPOINTS, partition, None, value)
         crash_point("bridge.replace.written")
-        client.delete_records(LOG_CHECKPOINTS, number, position)
+        client.delete_records(LOG_CHECKPOINTS, partition, position)
         crash_point("bridge.replace.after")
 
     def _encoded(self, topic_id: str, dedup: PartitionDedup, last_crc: int | None) -> bytes | None:
@@ -92,23 +97,25 @@ class PartitionCheckpoints:
             self._tally.alarm(f"partition {self._part.number} cannot be checkpointed: {error}")
             return None
 
-    def answered(self, client: Client | None, answer: Answered) -> None:
-        """The checkpoint is durable, or failed; the ones before the last CHECKPOINTS_KEPT go. `client` is None where
-        the log is not connected."""
+    def answered(self, client: Client | None, result: Answered) -> None:
+        """Handle the result of a checkpoint's append, and delete all but the last CHECKPOINTS_KEPT checkpoints.
+
+        `client` is None while the log is disconnected.
+        """
         self._under_way = False
-        if answer.error is not None or client is None:
+        if result.error is not None or client is None:
             self.offset = 0
             return
         crash_point("bridge.checkpoint.after")
         self._tally.checkpoints += 1
-        if answer.offset < 0:
-            return  # durable, but nobody knows where
-        older = len(self._kept) == CHECKPOINTS_KEPT
-        self._kept.append(answer.offset)
-        if not older:
+        if result.offset < 0:
+            return  # The checkpoint is durable, but its offset is unknown.
+        has_older = len(self._kept) == CHECKPOINTS_KEPT
+        self._kept.append(result.offset)
+        if not has_older:
             return
         try:
             client.delete_records(LOG_CHECKPOINTS, self._part.number, self._kept[0])
             crash_point("bridge.checkpoint.deleted")
         except (RetryError, LogChangedError) as failure:
-            _log.info("older checkpoints of partition %d stay for now: %s", self._part.number, failure)
+            _log.info("could not delete older checkpoints of partition %d: %s", self._part.number, failure)

@@ -1,6 +1,6 @@
-"""What the bridge counts and reports: counters since its start, and alarms for people.
+"""The counters and service alerts that a bridge reports in its status file.
 
-**Delivery**: a hint, gone with the process; what must last is in the log. **Bounds**: ALARMS_MAX alarms kept.
+They are informational and are lost when the process exits. Only the last ALARMS_MAX alerts are retained.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ class Tally:
 
     clock: InitVar[Clock]
     received: int = 0
-    """Messages taken from MQTT, hellos and reports included."""
+    """Messages received over MQTT, including hellos and health reports."""
     hellos: int = 0
     reports: int = 0
     reports_refused: int = 0
-    """Reports that this bridge cannot read."""
+    """Health reports that this bridge could not decode."""
     appended: int = 0
     """Appends handed to the producer."""
     durable_batches: int = 0
@@ -38,20 +38,20 @@ class Tally:
     gaps: int = 0
     void: int = 0
     refused: int = 0
-    """Messages that came while there was no room or the partition was being taken up."""
+    """Messages dropped because too many appends were in flight or the partition was being restored."""
     crossed: int = 0
-    """Messages that name another device than their topic."""
+    """Messages whose header names a different device than their topic."""
     lost_records: int = 0
     dead_letters: int = 0
-    """Payloads put aside, durable in the log."""
+    """Dead letters that are durable in the log."""
     dead_letters_dropped: int = 0
-    """Payloads that came faster than they may be put aside."""
+    """Undecodable payloads that were dropped because they exceeded the dead-letter rate limit."""
     failed_appends: int = 0
     read_back: int = 0
-    """Records of others (or of answers that got lost) read from the log."""
+    """Records read back from the log: those of other writers, and those whose append result was lost."""
     acknowledgements: int = 0
     invitations: int = 0
-    """Devices of shards just taken up that were asked to say hello."""
+    """Hello requests sent to the devices of newly assigned shards."""
     checkpoints: int = 0
     reloads: int = 0
     alarm_count: int = 0
@@ -61,11 +61,11 @@ class Tally:
         self._clock = clock
 
     def alarm(self, text: str) -> None:
-        """Something a person should look at."""
+        """Log and record a service alert: a problem that an operator should look at."""
         _log.error("ALARM %s", text)
         self.alarm_count += 1
         self.alarms.append((self._clock.time_us() / 1e6, text))
 
     def fields(self) -> dict[str, Any]:
-        """As JSON values, for the status file."""
+        """Return the counters and alerts for the status file."""
         return {**asdict(self), "alarms": [{"at": at, "text": text} for at, text in self.alarms]}

@@ -1,7 +1,9 @@
-"""Devices of shards just taken up are invited to say hello, so that they need not wait for their stall timers.
+"""Ask the devices of newly assigned shards to send a hello, so that they need not wait for their stall timers.
 
-**Delivery**: a hint. A device that misses it asks by itself. **Bounds**: PER_TICK at a time, so that the hellos that
-follow come at a rate that is answered; the devices of one shard are held.
+This is only an optimization: a device that misses the request sends a hello by itself later.
+
+Limits: PER_TICK requests are sent at a time, so that the bridge can keep up with the resulting hellos. The device names
+of only one shard are in memory at a time.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ PER_TICK = 200
 
 
 class Invitations:
-    """Shards whose devices are still to be invited."""
+    """The shards whose devices have yet to be asked for a hello."""
 
     def __init__(self) -> None:
         self._shards: deque[int] = deque()
@@ -23,18 +25,18 @@ class Invitations:
         self._shard = -1
 
     def add(self, shards: Iterable[int]) -> None:
-        """Invite the devices of these shards, each once for each call."""
+        """Queue these shards. A shard that is already queued is not added again."""
         self._shards.extend(sorted(set(shards).difference(self._shards)))
 
     def remove(self, shards: Iterable[int]) -> None:
-        """They are not ours any more."""
-        gone = set(shards)
-        self._shards = deque(shard for shard in self._shards if shard not in gone)
-        if self._shard in gone:
+        """Drop shards that this bridge no longer serves."""
+        removed = set(shards)
+        self._shards = deque(shard for shard in self._shards if shard not in removed)
+        if self._shard in removed:
             self._devices.clear()
 
     def send(self, devices_of: Callable[[int], Iterable[str]], send: Callable[[str], bool]) -> int:
-        """Invite the next ones, until `send` takes no more; how many."""
+        """Send up to REQUESTS_PER_TICK requests, stopping early if `send` returns False. Return the number sent."""
         sent = 0
         while sent < PER_TICK:
             while not self._devices:

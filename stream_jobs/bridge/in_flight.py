@@ -1,7 +1,8 @@
-"""What is under way to the log, counted; and the answers, handed from the producer's thread to the bridge's.
+"""Count the appends in flight to the message log, and pass their results from the producer's thread to the bridge's.
 
-**Delivery**: an answer that is never fetched is as if the append had failed. **Bounds**: at most `bytes_max` and
-`records_max` are under way by the bridge's own doing; `room` says when to stop taking more.
+Guarantees: a result that is never collected has the same effect as a failed append.
+
+Limits: the bridge stops reading messages once `bytes_max` or `records_max` is reached; see `has_capacity`.
 """
 
 from __future__ import annotations
@@ -23,8 +24,10 @@ __all__ = ["Answered", "Window"]
 
 
 class Answered(msgspec.Struct, frozen=True):
-    """What became of one append to `topic`. Dead letters and checkpoints have no ticket. `connection` is the one that
-    brought the answer."""
+    """The result of one append to `topic`.
+
+    Dead letters and checkpoints have no `ticket`. `connection` identifies the connection on which the result arrived.
+    """
 
     topic: str
     partition: int
@@ -37,7 +40,7 @@ class Answered(msgspec.Struct, frozen=True):
 
 
 class Window(Wakeup):
-    """Counts, and a queue whose answers wake the bridge."""
+    """The size of the appends in flight, and a queue of their results. Each result wakes up the bridge's loop."""
 
     def __init__(self, bytes_max: int, records_max: int) -> None:
         super().__init__()
@@ -54,7 +57,7 @@ class Window(Wakeup):
 
     @property
     def overfull(self) -> bool:
-        """Whether it is a quarter over: what comes now is refused."""
+        """Whether a limit is exceeded by more than a quarter, in which case incoming messages are dropped."""
         return 4 * self.bytes > 5 * self._bytes_max or 4 * self.records > 5 * self._records_max
 
     def started(
@@ -66,34 +69,36 @@ class Window(Wakeup):
         value_crc32: int = 0,
         connection: Callable[[], Connection] = lambda: (0, 0),
     ) -> Done:
-        """Count an append of `size` bytes with this checksum and return what its producer calls when it is over;
-        `connection` is then asked for the one in use."""
+        """Count an append of `size` bytes, and return the callback for the producer to call with its result.
+
+        The callback calls `connection()` to record which connection is in use at that time.
+        """
         self.bytes += size
         self.records += 1
-        began_ns = tracing.begin()
+        started_ns = tracing.begin()
 
         def done(offset: int, append_time_ms: int, error: Exception | None) -> None:
-            answered = Answered(topic, partition, ticket, offset, append_time_ms, error, value_crc32, connection())
-            self._answered.append((answered, size))
+            result = Answered(topic, partition, ticket, offset, append_time_ms, error, value_crc32, connection())
+            self._answered.append((result, size))
             self.wake()
-            if began_ns and error is None and ticket is not None and ticket.header.kind is Kind.BATCH:
-                place = ticket.header.device, ticket.header.epoch, ticket.header.seq_last
-                tracing.record("bridge", "append", began_ns, place, partition=partition)
+            if started_ns and error is None and ticket is not None and ticket.header.kind is Kind.BATCH:
+                batch_id = ticket.header.device, ticket.header.epoch, ticket.header.seq_last
+                tracing.record("bridge", "append", started_ns, batch_id, partition=partition)
 
         return done
 
     def cancelled(self, size: int) -> None:
-        """An append that was counted did not even start."""
+        """Stop counting an append that could not be started."""
         self.bytes -= size
         self.records -= 1
 
     def take(self) -> list[Answered]:
-        """The answers so far, in the order in which they came; they count no longer."""
+        """Remove and return the results in order of arrival. Their appends no longer count as in flight."""
         self.clear()
-        found: list[Answered] = []
+        results: list[Answered] = []
         while self._answered:
-            answered, size = self._answered.popleft()
+            result, size = self._answered.popleft()
             self.bytes -= size
             self.records -= 1
-            found.append(answered)
-        return found
+            results.append(result)
+        return results

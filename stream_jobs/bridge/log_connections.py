@@ -1,4 +1,4 @@
-"""Connections to the log, as bridge and mapping make them."""
+"""Create the Kafka client and producer that the bridge and the mapping service use."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from .settings import BridgeSettings
 __all__ = ["Client", "Connection", "LogConnections", "Reached", "client_of", "producer_of"]
 
 Connection = tuple[int, int]
-"""Number of the producer, and how many connections it had begun."""
+"""Identifies a connection as (sequence number of the producer, number of connections that it has opened)."""
 
 
 class Client(Protocol):
-    """What is needed of `kafka_client.LogClient`."""
+    """The methods of `kafka_client.LogClient` that the bridge uses."""
 
     @property
     def connections(self) -> int: ...
@@ -44,7 +44,7 @@ class Client(Protocol):
 
 
 class Reached(Protocol):
-    """The settings that say where the log is and how long it may take: the bridge's, and the mapping's."""
+    """The address and timeouts of the message log. Both the bridge's and the mapping's settings provide them."""
 
     @property
     def bootstrap_servers(self) -> str: ...
@@ -66,7 +66,7 @@ class Reached(Protocol):
 
 
 def client_of(settings: Reached) -> Client:
-    """A connection for asking; RetryError when the log cannot be reached."""
+    """Connect a client for metadata and reads. Raise RetryError if the log is unreachable."""
     return LogClient(
         settings.bootstrap_servers,
         client_id=f"edgewater-{settings.name}",
@@ -76,7 +76,7 @@ def client_of(settings: Reached) -> Client:
 
 
 def producer_of(settings: Reached) -> Producer:
-    """A connection for appending; RetryError when the log cannot be reached."""
+    """Connect a producer. Raise RetryError if the log is unreachable."""
     return LogProducer(
         settings.bootstrap_servers,
         client_id=f"edgewater-{settings.name}",
@@ -87,8 +87,10 @@ def producer_of(settings: Reached) -> Producer:
 
 
 class LogConnections:
-    """A bridge's two clients of the log: one asks, one appends. After a failure both are replaced: the new producer has
-    another id, and nothing of the old one is trusted."""
+    """A bridge's client and producer.
+
+    Both are replaced after a failure. The new producer has a new id, and no state of the old one is trusted.
+    """
 
     def __init__(
         self,
@@ -105,7 +107,7 @@ class LogConnections:
         self._seen = (0, 0)
 
     def open(self) -> tuple[Client, Producer]:
-        """Both, made where they are missing; RetryError when the log cannot be reached."""
+        """Return the client and producer, connecting them if necessary. Raise RetryError if the log is unreachable."""
         if self.client is None:
             self.client = self._connect(self._settings)
             self.client.ensure_topics(self._settings.partitions)
@@ -116,18 +118,21 @@ class LogConnections:
 
     @property
     def in_use(self) -> Connection | None:
-        """The connection that appends go over now."""
+        """The connection that appends currently use."""
         return None if self.producer is None else (self._producer_number, self.producer.connections)
 
     def begun_again(self) -> bool:
-        """Whether one of the two was connected again since this was asked last: the log may have been truncated."""
+        """Return True if the client or producer has reconnected since the last call.
+
+        If so, the log may have been restarted and truncated.
+        """
         before = self._seen
         client, producer = self.open()
         self._seen = client.connections, producer.connections
         return self._seen != before
 
     def close(self) -> None:
-        """Close both; appends under way fail."""
+        """Close the client and the producer. Appends in flight fail."""
         producer, self.producer = self.producer, None
         client, self.client = self.client, None
         if producer is not None:

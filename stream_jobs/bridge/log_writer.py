@@ -1,7 +1,7 @@
-"""The log as a bridge uses it: connected, each partition followed, messages appended, markers and checkpoints written.
+"""The bridge's side of the message log: connect, restore partitions, and append messages, markers and checkpoints.
 
-**Bounds**: answers not settled yet count in the window; each call to the log has its timeout; a log that does not
-answer is asked again after 0.1 to 1 s, and nothing is read from MQTT meanwhile.
+Limits: appends count towards the in-flight window until their results are collected. Every call to the log has a
+timeout. An unreachable log is retried with a backoff of 0.1 to 1 s, and nothing is read from MQTT in the meantime.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _RETRY_S = (0.1, 1.0)
 
 
 class BridgeLog:
-    """For the bridge's one thread."""
+    """Appends to the message log and tracks the state of every partition. Not thread-safe."""
 
     follow_interval_s = FOLLOW_INTERVAL_S
 
@@ -47,7 +47,7 @@ class BridgeLog:
         self,
         settings: BridgeSettings,
         window: Window,
-        tally: Tally,
+        counters: Tally,
         clock: Clock,
         *,
         connect: Callable[[BridgeSettings], Client] = client_of,
@@ -55,83 +55,86 @@ class BridgeLog:
     ) -> None:
         self._settings = settings
         self._window = window
-        self._tally = tally
+        self._tally = counters
         self._clock = clock
         self._connections = LogConnections(settings, connect, connect_producer)
         self._tables_fit = False
-        self._mover = Mover(tally.alarm)
+        self._mover = Mover(counters.alarm)
         self._moves = self._mover.moves
         self._follow_at_s = 0.0
         self._partitions: list[FollowedPartition] = []
         self._checkpoints: list[PartitionCheckpoints] = []
         self._dedups: dict[int, PartitionDedup] = {}
-        own = frozenset() if settings.shards == GROUPED else parse_shards(settings.shards)
-        self.serves: Callable[[int], bool] = lambda shard: shard in own
-        """Whose markers this bridge writes, and the checkpoints of which partitions."""
+        fixed_shards = frozenset() if settings.shards == GROUPED else parse_shards(settings.shards)
+        self.serves: Callable[[int], bool] = lambda shard: shard in fixed_shards
+        """Returns whether this bridge serves a shard. That decides which markers and checkpoints it writes."""
         self._retry_at_s = 0.0
         self._backoff = Backoff(*_RETRY_S)
         self.state = "connecting"
         self.error = ""
-        """Why the log could not be used last; empty when an append has succeeded since."""
+        """The last error from the log. It is cleared when an append succeeds."""
 
-    # What the others ask
+    # Interface for the rest of the bridge
 
     @property
     def ready(self) -> bool:
-        """Whether messages can be taken: connected, and every partition taken up."""
+        """Whether messages can be accepted: the log is connected and every partition is restored."""
         return self.state == "connected"
 
     @property
     def partition_count(self) -> int:
-        """How many partitions the log has; only when `ready` was true once."""
+        """The number of partitions. Valid once `ready` has been true."""
         return len(self._partitions)
 
     @property
     def table_number(self) -> int:
-        """Number of the current shard table; 0 before the first is known."""
+        """The number of the current shard table, or 0 if none has been read yet."""
         return self._moves.number
 
     @property
     def moving(self) -> int:
-        """How many of the served shards are not where the current table wants them."""
+        """The number of served shards that are not yet in the partition that the current table assigns them to."""
         return sum(map(self.serves, self._moves.pending))
 
     def partition_of(self, shard: int) -> int:
-        """The partition that accepts the shard's records; while none does, where it goes. Only when `ready` was true
-        once."""
+        """Return the partition that owns the shard or, while none does, the partition that it is moving to.
+
+        Valid once `ready` has been true.
+        """
         partition = self._moves.owner(shard, self._dedups)
         return self._moves.table.partitions[shard] if partition is None else partition
 
     def bridge(self, partition: int) -> PartitionBridge | None:
-        """The partition's decisions, or None while it is being taken up."""
+        """Return the partition's state, or None while it is being restored."""
         return self._partitions[partition].bridge if partition < len(self._partitions) else None
 
     def status(self) -> list[dict[str, int]]:
-        """Per partition: the offset that the dedup state has reached, and that of the last checkpoint."""
+        """Return, for each partition, the offsets that the deduplication state and the last checkpoint have reached."""
         return [
             {
-                "partition": part.number,
-                "next_offset": part.bridge.dedup.next_offset if part.bridge else -1,
+                "partition": reader.number,
+                "next_offset": reader.bridge.dedup.next_offset if reader.bridge else -1,
                 "checkpoint": checkpoints.offset,
             }
-            for part, checkpoints in zip(self._partitions, self._checkpoints, strict=True)
+            for reader, checkpoints in zip(self._partitions, self._checkpoints, strict=True)
         ]
 
     def append_message(self, partition: int, message: bytes, ticket: Ticket) -> None:
-        """Append a device's message, or one in its place."""
+        """Append a device's message, or a gap record on the device's behalf."""
         self._tally.appended += 1
         self.append(LOG_BATCHES, partition, ticket.header.device.encode(), message, ticket)
 
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes, ticket: Ticket | None) -> None:
-        """Start an append; what becomes of it comes through the window, also when it cannot even start."""
-        producer, in_use = self._connections.producer, self._connections.in_use or (0, 0)
+        """Start an append. Its result arrives through the in-flight window, even if it fails immediately."""
+        producer = self._connections.producer
+        connection = self._connections.in_use or (0, 0)
         done = self._window.started(
             topic,
             partition,
             ticket,
             len(value),
             zlib.crc32(value),
-            lambda: (in_use[0], 0 if producer is None else producer.connections),
+            lambda: (connection[0], 0 if producer is None else producer.connections),
         )
         if producer is None:
             done(-1, -1, RetryError("the log is not connected"))
@@ -144,31 +147,33 @@ class BridgeLog:
         else:
             crash_point("bridge.append.started")
 
-    # Connecting and taking up
+    # Connecting and restoring partitions
 
     def tick(self, now_s: float) -> None:
-        """Connect, follow the shard tables and take up partitions where that is due; write the markers that are due.
-        StopError where a person has to act."""
+        """Connect, reload the shard tables and restore partitions when due, then append any pending markers.
+
+        Raise StopError if an operator has to intervene.
+        """
         if now_s >= (self._follow_at_s if self.ready else self._retry_at_s):
             self._follow_at_s = now_s + self.follow_interval_s
             self._connect_and_take_up()
         self._move()
 
     def _connect_and_take_up(self) -> None:
-        part: FollowedPartition | None = None
+        reader: FollowedPartition | None = None
         try:
             client, producer = self._connect()
-            for part in self._partitions:
-                self._check(part)
-                if part.bridge is None:
-                    self._take_up(part, client, producer)
-                part.settle()
+            for reader in self._partitions:
+                self._check(reader)
+                if reader.bridge is None:
+                    self._take_up(reader, client, producer)
+                reader.settle()
             if not self._tables_fit:
                 self._mover.fix(self._dedups, client, producer)
                 self._tables_fit = True
         except LogChangedError as error:
-            if part is not None:
-                self._drop(part)
+            if reader is not None:
+                self._drop(reader)
             self._not_now(error)
         except RetryError as error:
             self._not_now(error)
@@ -180,7 +185,8 @@ class BridgeLog:
     def _not_now(self, error: Exception) -> None:
         if self.state in ("connected", "connecting"):
             _log.warning("%s", error)
-        self.state, self.error = "unreachable", str(error)
+        self.state = "unreachable"
+        self.error = str(error)
         self._retry_at_s = self._clock.monotonic_s() + self._backoff.next_s()
 
     def _connect(self) -> tuple[Client, Producer]:
@@ -189,85 +195,86 @@ class BridgeLog:
             client.ensure_tables(client.partition_count(LOG_BATCHES), producer)
         self._mover.follow(client, producer)
         for number in range(len(self._partitions), self._mover.partition_count):
-            part = FollowedPartition(number, self._connections, self._moves, self._tally)
-            self._partitions.append(part)
-            self._checkpoints.append(PartitionCheckpoints(part, self._settings, self._tally))
+            reader = FollowedPartition(number, self._connections, self._moves, self._tally)
+            self._partitions.append(reader)
+            self._checkpoints.append(PartitionCheckpoints(reader, self._settings, self._tally))
         if self._connections.begun_again():
             self._doubt()
         return client, producer
 
-    def _check(self, part: FollowedPartition) -> None:
-        """Look whether the log still has what it had, where that is in doubt."""
-        if part.unchecked:
+    def _check(self, reader: FollowedPartition) -> None:
+        """Verify that the partition still has its records, if it may have been truncated."""
+        if reader.unchecked:
             try:
-                part.check()
+                reader.check()
             except LogChangedError as error:
-                self._changed(part, error)
-        part.unchecked = False
+                self._changed(reader, error)
+        reader.unchecked = False
 
     def _move(self) -> None:
-        """Append the markers that are due; answers tell how it went."""
         if self.ready:
             self._mover.append_due(
-                self._dedups, self.serves, lambda partition, *what: self.append(LOG_BATCHES, partition, None, *what)
+                self._dedups,
+                self.serves,
+                lambda partition, *message_and_ticket: self.append(LOG_BATCHES, partition, None, *message_and_ticket),
             )
 
     def _disconnect(self) -> None:
-        """Close both connections; appends under way fail, and the dedup state tells later what became of them."""
+        """Close both connections. Appends in flight fail; reading the log later shows whether they were written."""
         self._mover.disconnected()
         self._doubt()
         self._connections.close()
 
-    def _take_up(self, part: FollowedPartition, client: Client, producer: Producer) -> None:
+    def _take_up(self, reader: FollowedPartition, client: Client, producer: Producer) -> None:
         assert self._mover.first_table is not None
-        checkpoints = self._checkpoints[part.number]
+        checkpoints = self._checkpoints[reader.number]
         started_s = self._clock.monotonic_s()
         crash_point("bridge.take_up.before")
-        found = restore(client, part.number, self._mover.first_table)
+        restored = restore(client, reader.number, self._mover.first_table)
         crash_point("bridge.take_up.after")
-        for text in found.alarms:
-            self._tally.alarm(text)
-        if found.replace:
-            checkpoints.replace(client, producer, found)
-        part.take_up(found)
-        self._dedups[part.number] = found.dedup
+        for alert in restored.alarms:
+            self._tally.alarm(alert)
+        if restored.replace:
+            checkpoints.replace(client, producer, restored)
+        reader.take_up(restored)
+        self._dedups[reader.number] = restored.dedup
         self._tables_fit = False
         now_s = self._clock.monotonic_s()
-        checkpoints.taken_up(found, now_s)
+        checkpoints.taken_up(restored, now_s)
         _log.info(
-            "partition %d taken up at offset %d: %d records after the checkpoint, %.2f s",
-            part.number,
-            found.dedup.next_offset,
-            found.records_read,
+            "partition %d restored at offset %d: %d records after the checkpoint, %.2f s",
+            reader.number,
+            restored.dedup.next_offset,
+            restored.records_read,
             now_s - started_s,
         )
 
-    # Answers
+    # Append results
 
-    def settle(self, answers: list[Answered]) -> None:
-        """Take answers of appends, and into the dedup states what they confirm, reading back what is between."""
-        for answered in answers:
-            if answered.topic == LOG_CHECKPOINTS:
-                self._checkpoints[answered.partition].answered(self._connections.client, answered)
+    def settle(self, results: list[Answered]) -> None:
+        """Apply append results to the deduplication states, reading back any records that lie between them."""
+        for result in results:
+            if result.topic == LOG_CHECKPOINTS:
+                self._checkpoints[result.partition].answered(self._connections.client, result)
             else:
-                self._partitions[answered.partition].answered.append(answered)
-        errors = [answered.error for answered in answers if answered.error is not None]
+                self._partitions[result.partition].answered.append(result)
+        errors = [result.error for result in results if result.error is not None]
         if errors and self.ready:
             self._not_now(errors[0])
             self._disconnect()
-        elif answers and self.ready:
+        elif results and self.ready:
             self.error = ""
-        for part in self._partitions:
-            if part.answered and part.bridge is not None:
-                self._went_through(part, part.settle)
+        for reader in self._partitions:
+            if reader.answered and reader.bridge is not None:
+                self._went_through(reader, reader.settle)
         self._move()
 
-    def _went_through(self, part: FollowedPartition, action: Callable[[], None]) -> bool:
-        """Whether it did; if not, the partition is taken up again, or the log connected to again."""
+    def _went_through(self, reader: FollowedPartition, action: Callable[[], None]) -> bool:
+        """Run `action` and return whether it succeeded. If it fails, schedule a restore or a reconnect."""
         try:
             action()
         except LogChangedError as error:
-            self._changed(part, error)
+            self._changed(reader, error)
         except RetryError as error:
             self._not_now(error)
             self._disconnect()
@@ -275,45 +282,50 @@ class BridgeLog:
             return True
         return False
 
-    def _changed(self, part: FollowedPartition, error: LogChangedError) -> None:
-        self._tally.alarm(f"partition {part.number} is taken up again: {error}")
+    def _changed(self, reader: FollowedPartition, error: LogChangedError) -> None:
+        self._tally.alarm(f"partition {reader.number} is being restored again: {error}")
         self._tally.reloads += 1
-        self._drop(part)
+        self._drop(reader)
         self._doubt()
-        self.state, self._retry_at_s = "taking up", 0.0
+        self.state = "taking up"
+        self._retry_at_s = 0.0
 
     def _doubt(self) -> None:
-        for part in self._partitions:
-            part.unchecked = True
+        for reader in self._partitions:
+            reader.unchecked = True
 
-    def _drop(self, part: FollowedPartition) -> None:
-        part.drop()
-        self._dedups.pop(part.number, None)
+    def _drop(self, reader: FollowedPartition) -> None:
+        reader.drop()
+        self._dedups.pop(reader.number, None)
 
     def read_to_end(self, partition: int) -> bool:
-        """Read what others appended to the partition; False: not now."""
-        part = self._partitions[partition]
-        return part.bridge is not None and self._went_through(part, lambda: part.read_back(END))
+        """Read the records that other writers have appended to the partition. Return False if that is not possible now."""
+        reader = self._partitions[partition]
+        return reader.bridge is not None and self._went_through(reader, lambda: reader.read_back(END))
 
     # Checkpoints
 
     def checkpoint(self, now_s: float, *, all_changed: bool = False) -> None:
-        """Write a checkpoint of each partition for which one is due (`all_changed`: of each that changed)."""
-        for part, checkpoints in zip(self._partitions, self._checkpoints, strict=True):
-            if self.ready and checkpoints.due(now_s, all_changed=all_changed) and self._keeps(part.number):
-                self._went_through(part, partial(self._write_checkpoint, part, checkpoints, now_s))
+        """Write the checkpoints that are due. With `all_changed`, write one for every partition that has new records."""
+        for reader, checkpoints in zip(self._partitions, self._checkpoints, strict=True):
+            if self.ready and checkpoints.due(now_s, all_changed=all_changed) and self._keeps(reader.number):
+                self._went_through(reader, partial(self._write_checkpoint, reader, checkpoints, now_s))
 
-    def _write_checkpoint(self, part: FollowedPartition, checkpoints: PartitionCheckpoints, now_s: float) -> None:
+    def _write_checkpoint(self, reader: FollowedPartition, checkpoints: PartitionCheckpoints, now_s: float) -> None:
         assert self._connections.client is not None
         checkpoints.write(
-            self._connections.client, now_s, lambda value: self.append(LOG_CHECKPOINTS, part.number, None, value, None)
+            self._connections.client,
+            now_s,
+            lambda value: self.append(LOG_CHECKPOINTS, reader.number, None, value, None),
         )
 
     def _keeps(self, partition: int) -> bool:
-        """Whether the checkpoints of a partition are this bridge's to write: it serves the first shard there."""
-        homes = self._moves.table.partitions
-        return self.serves(homes.index(partition) if partition in homes else partition % limits.SHARDS)
+        """Return True if this bridge serves the partition's first shard, and therefore writes its checkpoints."""
+        shard_partitions = self._moves.table.partitions
+        return self.serves(
+            shard_partitions.index(partition) if partition in shard_partitions else partition % limits.SHARDS
+        )
 
     def close(self) -> None:
-        """Close the connections; what is under way fails."""
+        """Close the connections. Appends in flight fail."""
         self._disconnect()

@@ -1,6 +1,7 @@
-"""What a bridge does with each MQTT message: batches go to the log, hellos are answered, reports are shown.
+"""Handle the MQTT messages that a bridge receives: append batches, queue hellos and record health reports.
 
-What cannot be read, or names another device than its topic, becomes a dead letter, within the quota of its sender.
+A message that cannot be decoded, or that names a different device than its topic, becomes a dead letter as long as its
+sender is within its quota.
 """
 
 from __future__ import annotations
@@ -35,34 +36,37 @@ _log = logging.getLogger(__name__)
 
 @lru_cache(maxsize=65_536)
 def route(topic: str) -> tuple[str, str, int]:
-    """(`batch`, `hello` or `report`, device, shard) of an MQTT topic; DecodeError where it is none of ours."""
+    """Return (kind, device, shard) for an MQTT topic, where kind is `batch`, `hello` or `report`.
+
+    Raise DecodeError if it is not one of Edgewater's topics.
+    """
     kind, device = device_of(topic)
     return kind, device, shard_of(device)
 
 
 class Receiving:
-    """`receive` is called for each message."""
+    """Dispatches each message that is passed to `receive()` by its kind."""
 
     def __init__(
         self,
         bridge_log: BridgeLog,
         window: Window,
-        answers: Answers,
+        acknowledgements: Answers,
         hellos: Hellos,
         devices: Devices,
-        tally: Tally,
+        counters: Tally,
         clock: Clock,
         *,
         shards: Callable[[], Collection[int]],
         source: Callable[[], int],
     ) -> None:
-        """`shards` gives those that this bridge serves, `source` the broker that the message came by."""
+        """`shards()` returns the shards that this bridge serves, and `source()` the current message's broker."""
         self._bridge_log = bridge_log
         self._window = window
-        self._answers = answers
+        self._answers = acknowledgements
         self._hellos = hellos
         self._devices = devices
-        self._tally = tally
+        self._tally = counters
         self._clock = clock
         self._shards = shards
         self._source = source
@@ -70,7 +74,7 @@ class Receiving:
         self._senders = Senders()
 
     def receive(self, topic: str, payload: bytes) -> bool:
-        """Take one message; whether there is room for more."""
+        """Handle one message, and return whether there is capacity for more."""
         self._tally.received += 1
         if self._window.overfull:
             self._tally.refused += 1
@@ -80,7 +84,7 @@ class Receiving:
             if kind == "report":
                 self._report(device, payload)
             elif shard not in self._shards():
-                pass  # was on its way when the shard was given up
+                pass  # The message was in transit when the shard was reassigned.
             elif kind == "hello":
                 self._hello(device, decode_hello(payload))
             else:
@@ -90,7 +94,9 @@ class Receiving:
         return self._window.room
 
     def _report(self, device: str, payload: bytes) -> None:
-        """Only for people: one that cannot be read (of a newer agent) is counted, and nothing else."""
+        """Record a health report. Reports are informational, so one from a newer agent that is undecodable is just
+        counted.
+        """
         try:
             self._devices.report(device, self._clock.time_us(), decode_report(payload))
         except DecodeError as error:
@@ -118,50 +124,52 @@ class Receiving:
                 f"message of {len(payload)} bytes; a log record has at most {limits.LOG_RECORD_BYTES_MAX}"
             )
         partition = self._bridge_log.partition_of(shard)
-        bridge = self._bridge_log.bridge(partition)
-        if bridge is None:
+        state = self._bridge_log.bridge(partition)
+        if state is None:
             self._tally.refused += 1
             return
-        found = bridge.receive(header)
-        if isinstance(found, Ticket):
+        decision = state.receive(header)
+        if isinstance(decision, Ticket):
             rows = header.rows if header.kind is Kind.BATCH else 0
             self._devices.batch(device, self._clock.time_us(), rows, header.seq_last)
-            self._bridge_log.append_message(partition, payload, found)
+            self._bridge_log.append_message(partition, payload, decision)
             return
         self._devices.heard(device, self._clock.time_us())
-        if found is Refused.DUPLICATE:
+        if decision is Refused.DUPLICATE:
             self._tally.duplicates += 1
-        elif found is Refused.GAP:
+        elif decision is Refused.GAP:
             self._tally.gaps += 1
-            if header.kind is Kind.CLOSE and bridge.dedup.acknowledged(device, header.epoch):
-                # The device was told that all of it is durable, and has forgotten it: it will not say what is gone.
-                # An epoch that is not known here at all went to another log.
-                held = HeldEpoch(header.epoch, header.seq_last + 1, True)
-                self._hellos.add(device, make_hello(INVITATION, (held,)), header.epoch)
+            if header.kind is Kind.CLOSE and state.dedup.acknowledged(device, header.epoch):
+                # The log lacks batches that the device has deleted after they were acknowledged. The device will not
+                # list this session in a hello again, so make up a hello for it. A session that is entirely unknown here
+                # went to a different log.
+                session = HeldEpoch(header.epoch, header.seq_last + 1, True)
+                self._hellos.add(device, make_hello(INVITATION, (session,)), header.epoch)
         else:
             self._tally.void += 1
             return
         self._answers.repeat(device, header.epoch, self._clock.monotonic_s())
 
-    def _crossed(self, device: str, named: str) -> None:
-        """Who writes to the topic of `device` says that it is another. Nothing of it counts for either."""
+    def _crossed(self, device: str, claimed_device: str) -> None:
+        """Report a message on the topic of `device` that claims to be from another device. It counts for neither."""
         self._tally.crossed += 1
         if self._senders.tell(device, self._clock.monotonic_s()):
             self._tally.alarm(
-                f"device {device} sent a message of {named}; it is refused and put aside. Look at {device}: its "
-                "settings name another device, or somebody else has its certificate"
+                f"device {device} sent a message of {claimed_device}; it was rejected as a dead letter. Check {device}: its "
+                "settings name another device, or someone else has its certificate"
             )
 
     def _dead_letter(self, topic: str, payload: bytes, reason: str) -> None:
         now_s = self._clock.monotonic_s()
-        # Where the broker has rules, the last level is the sender's own name.
+        # If the broker enforces ACLs, the last topic level is the sender's authenticated name.
         sender = topic.rpartition("/")[2][: limits.DEVICE_ID_CHARACTERS_MAX]
         if not (self._senders.keep(sender, now_s) and self._dead_letter_rate.take(now_s)):
             self._tally.dead_letters_dropped += 1
             if self._senders.tell(sender, now_s):
                 self._tally.alarm(
-                    f"more payloads of {quoted(sender)} cannot be read than are kept ({KEPT_AT_ONCE}, then "
-                    f"{KEPT_PER_S:g} a second), the rest is counted; the last came on {quoted(topic)}: {reason}"
+                    f"unreadable payloads from {quoted(sender)} exceed the dead-letter limit ({KEPT_AT_ONCE}, then "
+                    f"{KEPT_PER_S:g} per second); the rest are only counted; the last arrived on {quoted(topic)}: "
+                    f"{reason}"
                 )
             return
         value = encode_dead_letter(payload, topic=topic, reason=reason, time_us=self._clock.time_us())

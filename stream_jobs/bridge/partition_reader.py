@@ -1,9 +1,10 @@
-"""One partition of the log as a bridge follows it: its dedup state, and the answers for what the bridge appended there.
+"""Keep the deduplication state of one partition up to date, from append results and by reading the log back.
 
-**Delivery**: a device is only ever told what the dedup state holds: records that the log acknowledged, in the order of
-their offsets, with every hole read back first. Where a hole cannot be read because its records are deleted, or the log
-no longer has the last record in the dedup state (it was truncated, whatever its length), LogChangedError: the partition
-has to be taken up again.
+Guarantees: a device only gets acknowledgements for what is in the deduplication state. That state contains records that
+the log has acknowledged, in offset order; any records between the bridge's own appends are read back first.
+
+LogChangedError is raised if records that must be read back are deleted, or if the log no longer has the last record of
+the state (it was truncated, even if it has grown again since). The partition must then be restored again.
 """
 
 from __future__ import annotations
@@ -29,130 +30,144 @@ __all__ = ["FollowedPartition"]
 
 
 class FollowedPartition:
-    """`bridge` is None until the partition is taken up. All that read raise what the log client raises."""
+    """Tracks one partition of the message log.
 
-    def __init__(self, number: int, log: LogConnections, moves: Moves, tally: Tally) -> None:
+    `state` is None until the partition is restored. Methods that read the log raise the log client's errors.
+    """
+
+    def __init__(self, number: int, log: LogConnections, moves: Moves, counters: Tally) -> None:
         self.number = number
         self.topic_id = ""
         self.bridge: PartitionBridge | None = None
         self.last_crc: int | None = None
-        """`record_crc32` of the record before the dedup state's next offset; None: not known."""
+        """The `record_crc32` of the last record in the deduplication state, or None if it is unknown."""
         self.unchecked = False
-        """Whether the log may have been truncated since somebody looked."""
+        """Whether the log may have been truncated since it was last checked."""
         self.answered: deque[Answered] = deque()
         self._log = log
         self._moves = moves
-        self._tally = tally
+        self._tally = counters
         self._last_offset = -1
-        """Which record `last_crc` is of."""
+        """The offset of the record that `last_crc` belongs to."""
         self._last_connection: Connection | None = None
-        """The connection that brought the answer for that record; None: it was only read."""
+        """The connection on which that record's append result arrived, or None if the record was only read back."""
 
-    def take_up(self, found: Restored) -> None:
-        """Go on from what was restored."""
-        self.topic_id, self.last_crc = found.topic_id, found.last_crc
-        self.bridge = PartitionBridge(found.dedup)
-        self._last_offset, self._last_connection = found.dedup.next_offset - 1, None
+    def take_up(self, restored: Restored) -> None:
+        self.topic_id, self.last_crc = restored.topic_id, restored.last_crc
+        self.bridge = PartitionBridge(restored.dedup)
+        self._last_offset = restored.dedup.next_offset - 1
+        self._last_connection = None
         self._moves.changed()
 
     def drop(self) -> None:
-        """Forget the dedup state. The answers are of the log as it was: what they confirmed, the next dedup state has
-        or lacks."""
-        for answered in self.answered:
-            if answered.ticket is not None and answered.ticket.header.kind in (Kind.OUT, Kind.IN):
-                self._moves.settled(answered.ticket.header.shard)
+        """Discard the deduplication state and the pending results.
+
+        The results describe the log as it was. The next restore shows whether their records are still there.
+        """
+        for result in self.answered:
+            if result.ticket is not None and result.ticket.header.kind in (Kind.OUT, Kind.IN):
+                self._moves.settled(result.ticket.header.shard)
         self.answered.clear()
         self.bridge = None
         self._moves.changed()
 
     def check(self) -> None:
-        """Look whether the log still has what is in the dedup state and what was answered."""
+        """Verify that the log still has the records of the deduplication state and of the pending results."""
         if self.bridge is not None:
             self.read_back(max(self.bridge.dedup.next_offset, self._latest() + 1))
 
     def read_back(self, until: int) -> None:
-        """Read the log from the dedup state's end up to `until` (END: all of it)."""
-        bridge = self.bridge
-        assert bridge is not None
+        """Read the log from the end of the deduplication state up to offset `until`, which may be END."""
+        state = self.bridge
+        assert state is not None
         if self._log.client is None:
             raise RetryError("the log is not connected")
         crash_point("bridge.read_back.before")
-        for record in read_on(self._log.client, self.number, bridge.dedup.next_offset, self.last_crc, until):
+        for record in read_on(self._log.client, self.number, state.dedup.next_offset, self.last_crc, until):
             header, body = header_of(record.value)
-            verdict = bridge.apply_read(
+            verdict = state.apply_read(
                 record.offset, record.append_time_ms, header, bytes(body) if header and not header.device else b""
             )
-            self.last_crc, self._last_offset, self._last_connection = record.crc32, record.offset, None
+            self.last_crc, self._last_offset = record.crc32, record.offset
+            self._last_connection = None
             self._tally.read_back += 1
             if verdict.outcome is Outcome.MOVED:
                 self._moves.changed()
 
-    # Answers
+    # Append results
 
     def settle(self) -> None:
-        """Settle the answers that wait, in order, reading back what lies between."""
-        bridge, current = self.bridge, False
-        while self.answered and bridge is not None:
-            answered = self.answered[0]
-            if self._must_read(bridge, answered, current):
-                following = bridge.dedup.next_offset
-                self.read_back(following if answered.offset < following else following + 1)
-                current = True
-            if answered.ticket is None:
-                self._settle_dead_letter(bridge, answered)
-            elif answered.ticket.header.kind in (Kind.OUT, Kind.IN):
-                self._settle_marker(bridge, answered, answered.ticket)
-            elif answered.error is not None:
+        """Apply the pending append results in order, reading back any records that lie between them."""
+        state = self.bridge
+        just_read = False
+        while self.answered and state is not None:
+            result = self.answered[0]
+            if self._must_read(state, result, just_read):
+                next_offset = state.dedup.next_offset
+                self.read_back(next_offset if result.offset < next_offset else next_offset + 1)
+                just_read = True
+            if result.ticket is None:
+                self._settle_dead_letter(state, result)
+            elif result.ticket.header.kind in (Kind.OUT, Kind.IN):
+                self._settle_marker(state, result, result.ticket)
+            elif result.error is not None:
                 self._tally.failed_appends += 1
-                bridge.fail(answered.ticket)
+                state.fail(result.ticket)
             else:
-                read_to = bridge.read_to(answered.offset, answered.append_time_ms)
+                read_to = state.read_to(result.offset, result.append_time_ms)
                 if read_to is not None:
                     self.read_back(read_to if read_to == END else max(read_to, self._latest() + 1))
-                    current = True
+                    just_read = True
                 crash_point("bridge.append.after")
-                bridge.settle(answered.ticket, answered.offset, answered.append_time_ms)
-                if answered.ticket.header.kind is Kind.BATCH:
+                state.settle(result.ticket, result.offset, result.append_time_ms)
+                if result.ticket.header.kind is Kind.BATCH:
                     self._tally.durable_batches += 1
-                    self._tally.durable_rows += answered.ticket.header.rows
-            self._note(bridge, answered)
+                    self._tally.durable_rows += result.ticket.header.rows
+            self._note(state, result)
             self.answered.popleft()
 
     def _latest(self) -> int:
-        return max((each.offset for each in self.answered), default=-1)
+        return max((result.offset for result in self.answered), default=-1)
 
-    def _must_read(self, bridge: PartitionBridge, answered: Answered, current: bool) -> bool:
-        """Whether an answer alone does not say what is in the log at the dedup state's end. It does where it came over
-        the connection in use and the answer for the last record in the state too, since a log that is truncated is
-        started again. What an answer has put below the state's end is in the state already - or the log has it where
-        another was; `current`: read just now. What is above it is read later, with what is between."""
-        if answered.offset < bridge.dedup.next_offset:
-            return answered.offset >= 0 and not current
-        if answered.offset > bridge.dedup.next_offset:
+    def _must_read(self, state: PartitionBridge, result: Answered, just_read: bool) -> bool:
+        """Return True if the log must be read back before this append result can be trusted.
+
+        A log is only truncated across a restart, and a restart breaks the connection. So a result for the next expected
+        offset is trusted if it has an append time, and it and the previous result both arrived on the current
+        connection.
+
+        A result for an earlier offset is either in the state already or means that the log was truncated: read back,
+        unless that has just been done. A result for a later offset is checked when the gap before it is read.
+        """
+        if result.offset < state.dedup.next_offset:
+            return result.offset >= 0 and not just_read
+        if result.offset > state.dedup.next_offset:
             return False
-        return not answered.connection == self._last_connection == self._log.in_use or answered.append_time_ms < 0
+        return not result.connection == self._last_connection == self._log.in_use or result.append_time_ms < 0
 
-    def _settle_marker(self, bridge: PartitionBridge, answered: Answered, ticket: Ticket) -> None:
-        """What a marker did is only known by reading it, with all that came before. Markers come by the dozen:
-        all that are answered are read at once."""
+    def _settle_marker(self, state: PartitionBridge, result: Answered, ticket: Ticket) -> None:
+        """Read the log up to the marker, because its effect depends on all records before it.
+
+        Markers are written by the dozen, so one read covers all pending results.
+        """
         header = ticket.header
-        if answered.error is None:
+        if result.error is None:
             crash_point(f"bridge.move.{header.kind.name.lower()}.after")
-            if not 0 <= answered.offset < bridge.dedup.next_offset:
-                self.read_back(END if answered.offset < 0 else self._latest() + 1)
+            if not 0 <= result.offset < state.dedup.next_offset:
+                self.read_back(END if result.offset < 0 else self._latest() + 1)
         self._moves.settled(header.shard)
 
-    def _settle_dead_letter(self, bridge: PartitionBridge, answered: Answered) -> None:
-        if answered.error is None:
+    def _settle_dead_letter(self, state: PartitionBridge, result: Answered) -> None:
+        if result.error is None:
             self._tally.dead_letters += 1
-            bridge.settle_malformed(answered.offset, answered.append_time_ms)
+            state.settle_malformed(result.offset, result.append_time_ms)
 
-    def _note(self, bridge: PartitionBridge, answered: Answered) -> None:
-        """Keep what an answer says of the last record in the dedup state, if it is of that one."""
-        if answered.offset < 0 or answered.offset != bridge.dedup.next_offset - 1:
+    def _note(self, state: PartitionBridge, result: Answered) -> None:
+        """Store the checksum and connection of `result` if it belongs to the last record in the deduplication state."""
+        if result.offset < 0 or result.offset != state.dedup.next_offset - 1:
             return
-        crc = stamped_crc32(answered.append_time_ms, answered.value_crc32)
-        if self._last_offset != answered.offset:
-            self.last_crc, self._last_offset = crc, answered.offset
+        crc = stamped_crc32(result.append_time_ms, result.value_crc32)
+        if self._last_offset != result.offset:
+            self.last_crc, self._last_offset = crc, result.offset
         if self.last_crc == crc:
-            self._last_connection = answered.connection
+            self._last_connection = result.connection

@@ -1,16 +1,17 @@
-"""Which messages a bridge appends to a partition, and what it tells the devices.
+"""Decide which messages a bridge appends to a partition, and which seqs it acknowledges to devices.
 
-It knows two things: the dedup state, which says what is durable in the log, and for each (device, epoch) up to which
-seq appends are under way. A message is appended if it continues that seq; what counts in the end only the dedup state
-says.
+The decision uses the deduplication state, which says what is durable in the log, and the highest seq in flight for each
+(device, epoch). A message is appended if it continues from that seq. Only the deduplication state determines whether a
+record finally counts.
 
-Batches of a forgotten epoch (30 days after its close) are appended too, in order from the first seq that the device
-said it holds. Every reader calls them expired and makes dead letters of them; the acknowledged seq that the device is
-told says only that they are in the log, and is forgotten when the bridge restarts.
+A producer session expires 30 days after it was closed. Its batches are still appended, in order, starting at the first
+seq in the device's hello, and every reader turns them into dead letters. Acknowledging them only means that they are in
+the log, and the bridge forgets that acknowledged seq when it restarts.
 
-**Delivery**: nothing here has to survive: the dedup state is read from the log again. **Bounds**: one entry for each
-epoch with appends under way, EXPIRED_MAX forgotten epochs and CLOSED_MAX closed ones; the oldest is dropped, and a
-record may then be appended twice.
+Guarantees: nothing here needs to survive a crash, because the deduplication state is rebuilt from the log.
+
+Limits: there is one entry for each session with appends in flight, and at most EXPIRED_MAX expired and CLOSED_MAX
+closed sessions. When the oldest is evicted, one of its records may be appended twice.
 """
 
 from __future__ import annotations
@@ -38,18 +39,18 @@ V = TypeVar("V")
 
 
 class Refused(Enum):
-    """Why a message is not appended. All but FENCED are answered with the acknowledged seq."""
+    """The reason why a message is not appended. Except for FENCED, the device is sent its acknowledged seq."""
 
     DUPLICATE = "duplicate"
-    """It is durable, or under way to be."""
+    """The message is already durable or in flight."""
     GAP = "gap"
-    """Something before it is missing; the device goes back."""
+    """An earlier message is missing, so the device has to resend from there."""
     FENCED = "void"
     """This partition does not own the shard."""
 
 
 class Ticket(msgspec.Struct, frozen=True, gc=False):
-    """One append under way. `turn` tells whether the epoch's position was truncated since."""
+    """An append in flight. `turn` shows whether the session's in-flight position has been reset since it started."""
 
     header: Header
     turn: int
@@ -61,33 +62,38 @@ class Ticket(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """A gap record to append in the device's place: seqs that nobody holds any more."""
+    """A gap record to append on a device's behalf, for seqs that neither the device nor the log has."""
 
     ticket: Ticket
     message: bytes
 
 
 class Held(Enum):
-    """What to do about an epoch in a hello."""
+    """The next step for a producer session that is listed in a hello."""
 
     ANSWER = "answer"
     READ = "read"
-    """Read the log to its end first, then ask again with `at_end`."""
+    """Read the log to its end, then call again with `at_end=True`."""
     WAIT = "wait"
-    """Ask again when the appends of this epoch that are under way are settled."""
+    """Call again when this session's appends in flight have completed."""
 
 
 class _Ahead(msgspec.Struct, gc=False):
+    """The highest seq in flight (`position`), how often it was reset (`turn`), and the number of appends in flight."""
+
     position: int
     turn: int = 0
-    under_way: int = 0
+    appends: int = 0
 
 
 class PartitionBridge:
-    """One partition. `progressed` collects the (device, epoch) whose acknowledged seq rose; the caller empties it."""
+    """The deduplication state and the appends in flight of one partition.
+
+    `progressed` collects each (device, epoch) whose acknowledged seq has advanced. The caller clears it.
+    """
 
     def __init__(self, dedup: PartitionDedup) -> None:
-        """`dedup` must hold everything below its `next_offset`."""
+        """`dedup` must include every record below its `next_offset`."""
         self.dedup = dedup
         self.progressed: set[Key] = set()
         self._ahead: dict[Key, _Ahead] = {}
@@ -97,22 +103,27 @@ class PartitionBridge:
         self._read_until = dedup.next_offset
 
     def acknowledged(self, device: str, epoch: int) -> int:
-        """What the device may trim up to."""
+        """Return the seq up to which the device may delete batches from its spool."""
         if self.dedup.forgotten(device, epoch):
             return self._expired.get((device, epoch), 0)
         return self.dedup.acknowledged(device, epoch)
 
-    # From the device
+    # Messages from devices
 
     def receive(self, header: Header) -> Ticket | Refused:
-        """Decide about a message; a ticket means: append it now, in this order, and settle or fail the ticket."""
+        """Decide whether to append a message.
+
+        If a ticket is returned, the caller must append the message now, in call order, and later pass the ticket to
+        `complete_append()` or `fail_append()`.
+        """
         if not self.dedup.owns(header.device):
             return Refused.FENCED
         key = (header.device, header.epoch)
-        ahead = self._ahead.get(key)
-        position = self.acknowledged(*key) if ahead is None else ahead.position
-        if ahead is not None and header.seq_first > position + 1:
-            position = max(position, self.acknowledged(*key))  # another bridge may have gone on for the device
+        in_flight = self._ahead.get(key)
+        position = self.acknowledged(*key) if in_flight is None else in_flight.position
+        if in_flight is not None and header.seq_first > position + 1:
+            # Another bridge may have appended for this device in the meantime.
+            position = max(position, self.acknowledged(*key))
         if header.kind is Kind.CLOSE:
             if header.seq_last > position:
                 return Refused.GAP
@@ -128,42 +139,48 @@ class PartitionBridge:
         return self._take(header, key, position)
 
     def _take(self, header: Header, key: Key, position: int) -> Ticket:
-        ahead = self._ahead.setdefault(key, _Ahead(position))
-        ahead.position = position
-        ahead.under_way += 1
-        return Ticket(header, ahead.turn)
+        in_flight = self._ahead.setdefault(key, _Ahead(position))
+        in_flight.position = position
+        in_flight.appends += 1
+        return Ticket(header, in_flight.turn)
 
-    def hello(self, device: str, held: HeldEpoch, *, at_end: bool) -> Held | Lost:
-        """Decide about one epoch of a hello; `at_end`: the log was read to its end after the hello came."""
-        key = (device, held.epoch)
+    def hello(self, device: str, session: HeldEpoch, *, at_end: bool) -> Held | Lost:
+        """Decide what to do about one producer session in a hello.
+
+        `at_end` says that the log has been read to its end since the hello arrived.
+        """
+        key = (device, session.epoch)
         if not self.dedup.owns(device):
             return Held.ANSWER
         if self.dedup.forgotten(*key):
             if key not in self._ahead:
-                _keep(self._expired, key, held.first_seq - 1, EXPIRED_MAX)
+                _keep(self._expired, key, session.first_seq - 1, EXPIRED_MAX)
             return Held.ANSWER
-        if held.first_seq <= self.acknowledged(*key) + 1:
+        if session.first_seq <= self.acknowledged(*key) + 1:
             return Held.ANSWER
         if not at_end:
             return Held.READ
         if key in self._ahead:
             return Held.WAIT
-        if not held.maker:
+        if not session.maker:
             return Held.ANSWER
         message = encode_skip(
             device=device,
-            epoch=held.epoch,
+            epoch=session.epoch,
             seq_first=self.acknowledged(*key) + 1,
-            seq_last=held.first_seq - 1,
+            seq_last=session.first_seq - 1,
             reason=Reason.LOST,
         )
-        return Lost(self._take(message_header(message), key, held.first_seq - 1), message)
+        return Lost(self._take(message_header(message), key, session.first_seq - 1), message)
 
-    # From the log
+    # Results and records from the log
 
     def read_to(self, offset: int, append_time_ms: int) -> int | None:
-        """The offset up to which the log must be read before an append answered with `offset` can be settled, or
-        END, or None: it can be settled now. -1 for either argument: the answer did not say."""
+        """Return the offset up to which the log must be read before the append at `offset` can be completed.
+
+        The result is END if the whole log must be read, and None if no read is needed. Either argument is -1 if the
+        append result did not include it.
+        """
         if offset < 0:
             return END
         following = self.dedup.next_offset
@@ -174,26 +191,28 @@ class PartitionBridge:
         return None if offset < self._read_until else END
 
     def apply_read(self, offset: int, append_time_ms: int, header: Header | None, body: bytes = b"") -> Verdict:
-        """Deduplicate a record read from the log; records come in order, from `dedup.next_offset`, without a hole."""
+        """Deduplicate a record that was read from the log. Records must be consecutive from `dedup.next_offset`."""
         verdict = self._dedup(offset, append_time_ms, header, body)
         self._read_until = self.dedup.next_offset
         return verdict
 
     def settle(self, ticket: Ticket, offset: int, append_time_ms: int) -> None:
-        """The append is durable at `offset`, and what `read_to` asked for was read."""
+        """Record that the append is durable at `offset`. The log must have been read up to `read_back_target()`."""
         if offset == self.dedup.next_offset:
             self._dedup(offset, append_time_ms, ticket.header)
         counted = ticket.header.kind is Kind.CLOSE or self.acknowledged(*ticket.key) >= ticket.header.seq_last
         self._release(ticket, counted)
 
     def settle_malformed(self, offset: int, append_time_ms: int) -> None:
-        """A record of ours without a header is durable at `offset`. Nobody waits for it, so it is deduplicated when it
-        comes next, and otherwise read with what is before it."""
+        """Record that one of this bridge's records without a header is durable at `offset`.
+
+        No device waits for it. It is applied now if it is the next record, and otherwise with the next read-back.
+        """
         if offset == self.dedup.next_offset:
             self._dedup(offset, append_time_ms, None)
 
     def fail(self, ticket: Ticket) -> None:
-        """The append failed, or nobody knows: what was sent after it does not count until the device goes back."""
+        """Record that an append failed or has an unknown outcome. Later messages do not count until the device resends."""
         self._release(ticket, counted=False)
 
     def _dedup(self, offset: int, append_time_ms: int, header: Header | None, body: bytes = b"") -> Verdict:
@@ -202,11 +221,12 @@ class PartitionBridge:
             return verdict
         key = (header.device, header.epoch)
         if header.kind is Kind.IN and verdict.outcome is Outcome.MOVED:
-            # Devices that were refused meanwhile go on when they are told.
+            # Devices that were rejected during the move resume when they get an acknowledgement.
             self.progressed.update(self.dedup.epochs_of(header.shard))
         elif verdict.outcome is Outcome.ACCEPTED:
             self.progressed.add(key)
-            self._closed.pop(key, None)  # by a copy of its spool; the original's own close is still to come
+            # A copy of the device's spool closed the session. The close message of the original is still to come.
+            self._closed.pop(key, None)
         elif verdict.outcome is Outcome.CLOSED:
             _keep(self._closed, key, None, CLOSED_MAX)
         elif verdict.outcome is Outcome.EXPIRED and header.kind is not Kind.CLOSE:
@@ -220,17 +240,19 @@ class PartitionBridge:
         key = ticket.key
         if ticket.header.kind is Kind.CLOSE:
             self._closing.discard(key)
-        ahead = self._ahead.get(key)
-        if ahead is None:
-            return  # taken before the state was loaded again
-        ahead.under_way -= 1
-        if ahead.under_way <= 0:
+        in_flight = self._ahead.get(key)
+        if in_flight is None:
+            return  # The ticket was issued before the state was restored.
+        in_flight.appends -= 1
+        if in_flight.appends <= 0:
             del self._ahead[key]
-        elif not counted and ticket.turn == ahead.turn:
-            ahead.position, ahead.turn = self.acknowledged(*key), ahead.turn + 1
+        elif not counted and ticket.turn == in_flight.turn:
+            in_flight.position = self.acknowledged(*key)
+            in_flight.turn += 1
 
 
 def _keep(store: OrderedDict[K, V], key: K, value: V, size_max: int) -> None:
+    """Store an entry, and evict the oldest one if there are more than `size_max`."""
     store[key] = value
     store.move_to_end(key)
     if len(store) > size_max:

@@ -1,14 +1,16 @@
-"""The bridge as a process: it appends what devices send over MQTT to the log, and tells them what is durable.
+"""The bridge process: append what devices send over MQTT to the message log, and acknowledge what is durable.
 
-One thread does everything in a loop. It reads MQTT only while the log is connected, every partition is taken up and
-there is room in the window; otherwise the brokers feel the backpressure. kafka-python's own thread sends, and hands
-answers back through a pipe.
+A single thread runs an event loop. It reads from MQTT only while the log is connected, every partition is restored and
+the in-flight window has capacity; otherwise the brokers get backpressure. kafka-python sends in its own thread, and
+wakes the loop through a pipe when results arrive.
 
-**Delivery**: a device is told that a batch is durable when the log has acknowledged it and the dedup state has accepted
-it. `kill -9` loses nothing: devices keep what they were not told about, and duplicates do no harm. SIGTERM ends within
-`stop_timeout_s`: appends under way are waited for, and the dedup states are checkpointed.
-**Bounds**: the window (bytes, records), MESSAGES_A_TURN messages between two looks at everything else. After
-PAUSE_AFTER_S of backpressure the bridge leaves the brokers, so that they keep nothing for it.
+Guarantees: a batch is acknowledged to its device once the log has acknowledged it and deduplication has accepted it.
+`kill -9` loses nothing, because devices keep unacknowledged batches and duplicates are harmless. After SIGTERM the
+bridge waits for appends in flight, writes checkpoints, and exits within `stop_timeout_s`.
+
+Limits: the window bounds the bytes and records in flight. One iteration reads at most MESSAGES_PER_ITERATION messages
+from each broker. After PAUSE_AFTER_S of backpressure the bridge disconnects from the brokers, so that they stop
+queueing messages for it.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ from edgewater.protocol.topics import ack_topic, shard_filters
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.crash_points import crash_point
 from edgewater.system.status_file import StatusFile
+from edgewater.text.plurals import count_of
 from stream_jobs.mqtt_client.connection import MqttConnection, Receiver
 from stream_jobs.presence.files import DeviceFiles
 from stream_jobs.presence.tracker import Devices
@@ -58,7 +61,7 @@ _TICK_INTERVAL_S = 0.1
 
 
 class BridgeService:
-    """`run` until `stop`."""
+    """The bridge's event loop. `run()` blocks until `stop()` is called."""
 
     def __init__(
         self,
@@ -69,7 +72,7 @@ class BridgeService:
         mqtt: Callable[[BridgeSettings, list[str], Receiver], Brokers] | None = None,
         serving: Callable[[BridgeSettings, Callable[[], None]], Serving] = Serving,
     ) -> None:
-        """Nothing is connected yet; SettingsError for settings that cannot be."""
+        """Set up the bridge without connecting. Raise SettingsError if the settings are invalid."""
         self._settings = settings
         self._clock = clock or SystemClock()
         self._tally = Tally(self._clock)
@@ -92,7 +95,7 @@ class BridgeService:
             shards=lambda: self._serving.shards,
             source=lambda: self._mqtt.source,
         ).receive
-        """Takes each (topic, payload) from the brokers; whether there is room for more."""
+        """Handles a (topic, payload) from a broker, and returns whether there is capacity for more."""
         self._mqtt = (mqtt or _brokers)(settings, [], self.receive)
         self._status = StatusFile(settings.run_dir or None, settings.name)
         self._device_files = DeviceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
@@ -101,12 +104,12 @@ class BridgeService:
         self._open_at_s = self._clock.monotonic_s()
 
     def stop(self) -> None:
-        """End soon; may be called from a signal handler."""
+        """Ask the loop to stop. Safe to call from a signal handler."""
         self._stopping = True
         self._window.wake()
 
     def run(self) -> None:
-        """Work until `stop`, then end cleanly. Raises StopError where a person has to act."""
+        """Run until `stop()` is called, then shut down cleanly. Raise StopError if an operator has to intervene."""
         try:
             while not self._stopping:
                 self._turn()
@@ -119,20 +122,20 @@ class BridgeService:
 
     @property
     def ready(self) -> bool:
-        """Whether devices of the shards it serves, if any, are heard and answered."""
+        """Whether a broker and the log are connected and the shard assignment has been received."""
         return self._mqtt.connected and self._bridge_log.ready and self._serving.known
 
-    # One turn of the loop
+    # One iteration of the loop
 
     def _turn(self) -> None:
         now_s = self._clock.monotonic_s()
         if now_s >= self._tick_at_s:
             self._tick_at_s = now_s + _TICK_INTERVAL_S
             self._tick(now_s)
-        taking = self._bridge_log.ready and self._window.room
-        if taking:
+        accepting = self._bridge_log.ready and self._window.room
+        if accepting:
             self._open_at_s = now_s
-        self._wait(taking, now_s)
+        self._wait(accepting, now_s)
         self._work()
         now_s = self._clock.monotonic_s()
         if now_s >= self._flush_at_s and self._answers.due:
@@ -140,7 +143,8 @@ class BridgeService:
             self._flush_at_s = now_s + self._settings.flush_interval_s
         ready = self.ready
         if now_s >= self._status_at_s or ready != self._ready:
-            self._status_at_s, self._ready = now_s + _STATUS_INTERVAL_S, ready
+            self._status_at_s = now_s + _STATUS_INTERVAL_S
+            self._ready = ready
             self._write_status("running")
         if now_s >= self._devices_at_s:
             self._devices_at_s = now_s + _DEVICES_INTERVAL_S
@@ -153,12 +157,17 @@ class BridgeService:
         self._tick_mqtt(now_s)
 
     def _follow_group(self) -> None:
-        """Serve what is ours now; StopError when another bridge has our name."""
+        """Apply changes to the shard assignment. Raise StopError if another bridge uses the same name."""
         if self._bridge_log.ready:
             self._serving.begin()
         gained, lost = self._serving.follow()
         if gained or lost:
-            _log.info("%d shards: %d taken up, %d given up", len(self._serving.shards), len(gained), len(lost))
+            _log.info(
+                "serving %s: %d assigned, %d revoked",
+                count_of(len(self._serving.shards), "shard"),
+                len(gained),
+                len(lost),
+            )
             self._mqtt.subscribe(_filters_of(self._serving.shards))
             self._hellos.remove(lost)
             self._invitations.remove(lost)
@@ -167,50 +176,50 @@ class BridgeService:
             self._tally.invitations += self._invitations.send(self._devices_of, self._invite)
 
     def _devices_of(self, shard: int) -> set[str]:
-        bridge = self._bridge_log.bridge(self._bridge_log.partition_of(shard))
-        return set() if bridge is None else {device for device, _ in bridge.dedup.epochs_of(shard)}
+        state = self._bridge_log.bridge(self._bridge_log.partition_of(shard))
+        return set() if state is None else {device for device, _ in state.dedup.epochs_of(shard)}
 
     def _invite(self, device: str) -> bool:
         message = encode(make_acknowledgement(INVITATION, (), self._clock.time_us()))
         return self._mqtt.publish_to_all(ack_topic(device), message)
 
     def _work(self) -> None:
-        """Take in what the log confirmed, and answer hellos."""
-        answers = self._window.take()
-        if answers:
-            self._bridge_log.settle(answers)
+        """Apply the append results that have arrived, and answer pending hellos."""
+        results = self._window.take()
+        if results:
+            self._bridge_log.settle(results)
         self._collect_progress()
         if self._hellos and self._bridge_log.ready:
             self._hellos.answer()
 
-    def _wait(self, taking: bool, now_s: float) -> None:
-        """Wait for something to do, at most until the next thing is due, and exchange bytes with the brokers."""
+    def _wait(self, accepting: bool, now_s: float) -> None:
+        """Wait for I/O or for the next timer, then read from and write to the brokers."""
         due_s = min(self._tick_at_s, self._flush_at_s if self._answers.due else self._tick_at_s)
         poll = select.poll()
         poll.register(self._window.fileno(), select.POLLIN)
-        self._mqtt.register(poll, reading=taking)
-        unread = taking and self._mqtt.unread
+        self._mqtt.register(poll, reading=accepting)
+        unread = accepting and self._mqtt.unread
         ready = dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
         if unread or ready.keys() - {self._window.fileno()}:
-            self._mqtt.exchange(ready, MESSAGES_A_TURN, lambda: taking and self._window.room)
+            self._mqtt.exchange(ready, MESSAGES_A_TURN, lambda: accepting and self._window.room)
 
     def _tick_mqtt(self, now_s: float) -> None:
         if not self._mqtt.connected and not (self._bridge_log.ready and self._serving.known):
-            return  # connect when there is a place for what comes, and it is known what may
+            return  # Connect only once the log is ready and the shards to subscribe to are known.
         if now_s - self._open_at_s > PAUSE_AFTER_S:
             self._mqtt.pause()
         else:
             self._mqtt.tick(now_s, connect=self._bridge_log.ready)
 
-    # To the devices
+    # Acknowledgements
 
     def _collect_progress(self) -> None:
         for partition in range(self._bridge_log.partition_count):
-            bridge = self._bridge_log.bridge(partition)
-            if bridge is not None and bridge.progressed:
-                for device, epoch in bridge.progressed:
+            state = self._bridge_log.bridge(partition)
+            if state is not None and state.progressed:
+                for device, epoch in state.progressed:
                     self._answers.tell(device, epoch)
-                bridge.progressed.clear()
+                state.progressed.clear()
 
     def _flush(self) -> None:
         crash_point("bridge.watermark.before")
@@ -227,23 +236,23 @@ class BridgeService:
     def _send(self, device: str, source: int, acknowledgements: Acknowledgement) -> bool:
         return self._mqtt.publish(source, ack_topic(device), encode(acknowledgements))
 
-    # The end
+    # Shutdown
 
     def _end(self) -> None:
-        """Take no more, wait for what is under way, tell devices, checkpoint."""
-        until_s = time.monotonic() + self._settings.stop_timeout_s
-        self._drain(until_s)
+        """Wait for the appends in flight, send the last acknowledgements, and write checkpoints."""
+        deadline_s = time.monotonic() + self._settings.stop_timeout_s
+        self._drain(deadline_s)
         self._collect_progress()
         if self._mqtt.connected and self._answers.due:
             self._flush()
         if self._bridge_log.ready:
             self._bridge_log.checkpoint(time.monotonic(), all_changed=True)
-            self._drain(until_s)
-        _log.info("ended with %d appends under way", self._window.records)
+            self._drain(deadline_s)
+        _log.info("stopped with %s in flight", count_of(self._window.records, "append"))
 
-    def _drain(self, until_s: float) -> None:
-        while self._window.records and time.monotonic() < until_s:
-            select.select([self._window.fileno()], [], [], max(0.0, until_s - time.monotonic()))
+    def _drain(self, deadline_s: float) -> None:
+        while self._window.records and time.monotonic() < deadline_s:
+            select.select([self._window.fileno()], [], [], max(0.0, deadline_s - time.monotonic()))
             self._bridge_log.settle(self._window.take())
 
     def _write_status(self, state: str) -> None:
@@ -268,9 +277,14 @@ class BridgeService:
 
 
 def _brokers(settings: BridgeSettings, filters: list[str], receiver: Receiver) -> Brokers:
-    def connect(url: str, names: list[str], receive: Receiver) -> MqttConnection:
+    def connect(url: str, topic_filters: list[str], receive: Receiver) -> MqttConnection:
         return MqttConnection(
-            url, f"edgewater-{settings.name}", names, receive, version=settings.mqtt_version, identity=settings.identity
+            url,
+            f"edgewater-{settings.name}",
+            topic_filters,
+            receive,
+            version=settings.mqtt_version,
+            identity=settings.identity,
         )
 
     return Brokers(broker_urls(settings.mqtt), filters, receiver, connect)

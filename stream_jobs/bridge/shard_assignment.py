@@ -1,11 +1,11 @@
-"""Which shards each bridge serves: the ring over the members of the bridges' group.
+"""Assign shards to bridges by consistent hashing over the members of their consumer group.
 
-Bridges are members of one consumer group; its leader (Kafka's choice) puts all of them on the ring with their weights
-and says which shards each gets. The ring sees names and weights only, so every leader would say the same, and when
-one of n equal bridges comes or goes about 1/n of the shards move.
+Kafka chooses the group's leader. The leader places all bridges on the hash ring by weight and assigns the shards. The
+ring depends only on names and weights, so every leader computes the same result. When one of n equal bridges joins or
+leaves, about 1/n of the shards move.
 
-**Delivery**: two bridges may serve a shard for a moment, or none; the dedup state makes the first harmless, and devices
-keep what they were not told about.
+Guarantees: a shard may briefly be served by two bridges or by none. Deduplication makes the first case harmless. In the
+second, devices keep their unacknowledged batches.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ __all__ = ["GROUP", "Serving", "decode_share", "encode_share", "ranges", "shares
 GROUP = BRIDGES
 _NAME_CHARACTERS_MAX = 249
 _WEIGHT_LEAST = 0.01
-"""Above 0 everybody has a point on the ring."""
+"""Smaller positive weights are raised to this, so that the member gets at least one point on the ring."""
 
 
 def encode_share(shards: frozenset[int]) -> bytes:
-    """One bit a shard, as hexadecimal digits: tools take what is in an assignment for text."""
+    """Encode shards as a hexadecimal bitmap, because tools treat the user data of an assignment as text."""
     return format(sum(1 << shard for shard in shards), f"0{limits.SHARDS // 4}x").encode()
 
 
 def decode_share(data: bytes) -> frozenset[int]:
-    """The inverse of `encode_share`; what is none gives no shards."""
+    """Decode the result of `encode_assignment()`. Invalid data yields no shards."""
     try:
         bits = int(data[: limits.SHARDS // 4], 16)
     except ValueError:
@@ -43,9 +43,9 @@ def decode_share(data: bytes) -> frozenset[int]:
     return frozenset(shard for shard in range(limits.SHARDS) if bits >> shard & 1)
 
 
-def shares(said: Mapping[str, bytes]) -> dict[str, bytes]:
-    """What each member gets, from the weight that each said. Where nobody has a weight above 0, all are equal."""
-    weights = {name: _weight(data) for name, data in said.items()}
+def shares(member_metadata: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return each member's encoded assignment, given the weights they announced. If all are 0, they count as equal."""
+    weights = {name: _weight(data) for name, data in member_metadata.items()}
     if not any(weights.values()):
         weights = dict.fromkeys(weights, 1.0)
     owners = shard_table(weights)
@@ -55,7 +55,7 @@ def shares(said: Mapping[str, bytes]) -> dict[str, bytes]:
 
 
 def _weight(data: bytes) -> float:
-    """What a member of another version says and nobody understands counts as one share."""
+    """Parse a member's weight. An invalid value, which may come from another version, counts as 1."""
     try:
         weight = float(data)
     except ValueError:
@@ -66,7 +66,7 @@ def _weight(data: bytes) -> float:
 
 
 def ranges(shards: frozenset[int]) -> str:
-    """`0-127,200` for people; the inverse of `settings.parse_shards`."""
+    """Format shards like `0-127,200`. This is the inverse of `settings.parse_shards()`."""
     parts: list[str] = []
     for shard in sorted(shards):
         if shard - 1 in shards:
@@ -77,7 +77,7 @@ def ranges(shards: frozenset[int]) -> str:
 
 
 def _member_of(settings: BridgeSettings, changed: Callable[[], None]) -> Member:
-    """The bridge as a member, not started yet; SettingsError for a name that Kafka does not take."""
+    """Create the bridge's group member without starting it. Raise SettingsError if Kafka would reject its name."""
     name = settings.name
     allowed = set("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-")
     if not 1 <= len(name) <= _NAME_CHARACTERS_MAX or set(name) - allowed or name in (".", ".."):
@@ -102,7 +102,7 @@ def _member_of(settings: BridgeSettings, changed: Callable[[], None]) -> Member:
 
 
 class Serving:
-    """The shards that this bridge serves, fixed or by the group."""
+    """The shards that this bridge serves, either fixed in the settings or assigned by the consumer group."""
 
     def __init__(self, settings: BridgeSettings, changed: Callable[[], None]) -> None:
         self.shards: frozenset[int] = frozenset()
@@ -113,18 +113,18 @@ class Serving:
 
     @property
     def known(self) -> bool:
-        """Whether it is known which; `shards` may be none even so."""
+        """Whether an assignment has been received. It may contain no shards."""
         return self._known
 
     def begin(self) -> None:
-        """The log is there: join the group. Again: nothing."""
+        """Join the group. Call this once the log is reachable; further calls do nothing."""
         if not self._begun:
             self._begun = True
             if self._member is not None:
                 self._member.start()
 
     def follow(self) -> tuple[frozenset[int], frozenset[int]]:
-        """(gained, lost) since the last call. StopError when another bridge has this one's name."""
+        """Return the shards (gained, lost) since the last call. Raise StopError if another bridge uses the same name."""
         shards = self._fixed
         if self._member is not None:
             if self._member.failure is not None:
@@ -132,18 +132,18 @@ class Serving:
             latest = self._member.latest
             if latest is None:
                 return frozenset(), frozenset()
-            self._generation, share = latest
-            shards = decode_share(share)
+            self._generation, assignment = latest
+            shards = decode_share(assignment)
         gained, lost = shards - self.shards, self.shards - shards
-        self.shards, self._known = shards, True
+        self.shards = shards
+        self._known = True
         return gained, lost
 
     def fields(self) -> dict[str, Any]:
-        """For the status."""
-        found: dict[str, Any] = {"shards": len(self.shards), "shard_ranges": ranges(self.shards)}
+        fields: dict[str, Any] = {"shards": len(self.shards), "shard_ranges": ranges(self.shards)}
         if self._member is not None:
-            found |= {"group": self._member.state, "generation": self._generation}
-        return found
+            fields |= {"group": self._member.state, "generation": self._generation}
+        return fields
 
     def close(self) -> None:
         """Leave the group."""

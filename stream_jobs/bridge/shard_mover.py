@@ -1,8 +1,11 @@
-"""Carries out the moves of shards between partitions: follows the shard tables and writes the markers that are due.
+"""Move shards between partitions: reload the shard tables and append the markers that are due.
 
-**Delivery**: a marker is written again until the dedup states show it. Tables that are missing because their topic was
-truncated are written again: from memory, or by a bridge started since, from the markers in the partitions. **Bounds**:
-tables are read again only when their topic ends at another offset or with another record; once in FOLLOW_INTERVAL_S.
+Guarantees: a marker is appended repeatedly until it shows up in the deduplication state. If the topic of the shard
+tables was truncated, the missing tables are rewritten from memory. A bridge that started after the truncation
+reconstructs them from the markers in the partitions.
+
+Limits: that topic is checked once per TABLE_POLL_INTERVAL_S. The tables are reloaded only if its end offset or last
+record has changed.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ FOLLOW_INTERVAL_S = 1.0
 
 
 class Mover:
-    """`moves` is what is known; `first_table` is None before the tables were read."""
+    """Performs the I/O for the moves that `moves` tracks. `first_table` is None until the tables have been read."""
 
     def __init__(self, alarm: Callable[[str], None]) -> None:
         self.moves = Moves()
@@ -38,31 +41,36 @@ class Mover:
         self.partition_count = 0
         self._alarm = alarm
         self._read: tuple[int, int] | None = None
-        """End offset of the tables' topic and checksum of its last record, when the tables were read."""
+        """The end offset of the shard-table topic and the checksum of its last record, as of the last reload."""
         self._too_large: set[tuple[int, int]] = set()
 
     def follow(self, client: Client, producer: Producer) -> None:
-        """The tables and the partitions as they are now. Raises what the log client raises."""
+        """Reload the shard tables and the partition count if the tables have changed. Raise the log client's errors."""
         end = _end_of_tables(client)
         if end == self._read:
             return
-        tables, known = client.all_tables(), self.moves.tables
-        if len(tables) < len(known) and tables == known[: len(tables)]:
-            self._write(known[len(tables) :], "as this bridge knows them", client, producer)
+        tables = client.all_tables()
+        cached = self.moves.tables
+        if len(tables) < len(cached) and tables == cached[: len(tables)]:
+            self._write(cached[len(tables) :], "from this bridge's memory", client, producer)
             end, tables = _end_of_tables(client), client.all_tables()
         if not tables:
             raise RetryError(f"log topic {LOG_TABLES} has no table; reading it again")
-        # Partitions are made before the table that names them.
+        # Partitions are created before the table that refers to them.
         count = client.partition_count(LOG_BATCHES)
         if max(tables[-1].partitions) >= count:
             raise RetryError(f"shard table {len(tables)} names partitions that {LOG_BATCHES} does not have yet")
-        self.first_table, self.partition_count, self._read = tables[0], count, end
+        self.first_table = tables[0]
+        self.partition_count = count
+        self._read = end
         self.moves.follow(tables)
         _log.info("shard table %d, %d partitions", len(tables), count)
 
     def fix(self, dedups: Dedups, client: Client, producer: Producer) -> None:
-        """Write the tables that must have been there by the dedup states of all partitions. RetryError where these do
-        not say enough."""
+        """Rewrite shard tables that the deduplication states refer to but that the topic has lost.
+
+        Raise RetryError if the states do not contain enough information to reconstruct them.
+        """
         if missing(self.moves.tables, dedups) == []:
             return
         self._read = None
@@ -72,10 +80,10 @@ class Mover:
             raise RetryError(
                 f"log topic {LOG_TABLES} ends with table {self.moves.number}, and markers of later tables are in the "
                 "partitions: it was truncated while shards moved; start a bridge that knows the tables, or restore the "
-                "topic from a copy"
+                "topic from a backup"
             )
         if tables:
-            self._write(tables, "as markers in the partitions tell", client, producer)
+            self._write(tables, "from the markers in the partitions", client, producer)
             self.follow(client, producer)
 
     def _write(self, tables: list[Table], source: str, client: Client, producer: Producer) -> None:
@@ -85,43 +93,46 @@ class Mover:
         )
         for table in tables:
             if not client.write_table(table, producer):
-                break  # somebody else wrote that number, and that one counts
+                break  # Another process wrote a table with that number first, and the first one wins.
 
     def disconnected(self) -> None:
-        """The log may come back as another: the tables are read again."""
+        """Force a reload of the tables, because the log may have changed by the time it is back."""
         self._read = None
 
     def append_due(
         self, dedups: Dedups, serves: Callable[[int], bool], append: Callable[[int, bytes, Ticket], None]
     ) -> None:
-        """Append (partition, message, ticket) for each marker that is due of a shard that this bridge serves."""
-        for due in self.moves.due(dedups, serves):
-            if due.message:
-                name = due.kind.name
+        """Call `append(partition, message, ticket)` for each due marker of a shard that this bridge serves."""
+        for marker in self.moves.due(dedups, serves):
+            if marker.message:
+                name = marker.kind.name
                 crash_point(f"bridge.move.{name.lower()}.before")
-                _log.info("shard %d, table %d: %s into partition %d", due.shard, due.number, name, due.partition)
-                append(due.partition, due.message, Ticket(message_header(due.message), 0))
-            elif (due.shard, due.number) not in self._too_large:
-                self._too_large.add((due.shard, due.number))
-                self._alarm(too_large(due))
+                _log.info(
+                    "shard %d, table %d: %s into partition %d", marker.shard, marker.number, name, marker.partition
+                )
+                append(marker.partition, marker.message, Ticket(message_header(marker.message), 0))
+            elif (marker.shard, marker.number) not in self._too_large:
+                self._too_large.add((marker.shard, marker.number))
+                self._alarm(too_large(marker))
 
 
-def too_large(due: Due) -> str:
-    """What to say where a marker cannot be written."""
-    if due.kind is Kind.OUT:
+def too_large(marker: Due) -> str:
+    """Return the error message for a marker that is too large to be written."""
+    if marker.kind is Kind.OUT:
         return (
-            f"shard {due.shard} stays in partition {due.partition}: to move it takes a marker of {due.in_bytes} bytes, "
+            f"shard {marker.shard} stays in partition {marker.partition}: moving it needs a marker of {marker.in_bytes} bytes, "
             f"at most {MARKER_BYTES_MAX} are allowed; move it back, and spread devices over more names"
         )
     return (
-        f"shard {due.shard} does not come to partition {due.partition}: its state grew to {due.in_bytes} bytes before "
-        f"the old one had given it up, a record has at most {limits.LOG_RECORD_BYTES_MAX}; its devices keep their rows"
+        f"shard {marker.shard} cannot move to partition {marker.partition}: its state grew to {marker.in_bytes} bytes before "
+        f"the old one released it, and a record has at most {limits.LOG_RECORD_BYTES_MAX}; "
+        "its devices keep their rows"
     )
 
 
 def _end_of_tables(client: Client) -> tuple[int, int]:
     start, end = client.offsets(LOG_TABLES, 0)
-    last = 0
+    last_crc = 0
     for record in client.read(LOG_TABLES, 0, max(start, end - 1), end):
-        last = record.crc32
-    return end, last
+        last_crc = record.crc32
+    return end, last_crc

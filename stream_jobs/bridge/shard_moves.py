@@ -1,16 +1,18 @@
-"""Moving shards between partitions: which marker is due, and which partition a shard's records go to.
+"""Work out which marker a moving shard needs next, and which partition currently owns a shard. No I/O.
 
-A table of `edgewater.tables` says where shards shall be; markers in the partitions say where they are. From all tables
-and the dedup states of the partitions anybody can derive what is due next for a shard, one handover at a time, in the
-order of the tables:
+The shard tables in `edgewater.tables` say where shards should be. The markers in the partitions say where they are.
+From the tables and the partitions' deduplication states, any process can derive the next step for a shard. Handovers
+happen one at a time, in table order:
 
-    old partition owns it         -> OUT(shard, table number) into the old partition
-    old partition gave it up      -> IN(shard, table number, place of OUT, state there) into the new partition
-    new partition has the number  -> the next handover
+    old partition owns the shard  -> append OUT(shard, table number) to the old partition
+    old partition released it     -> append IN(shard, table number, position of OUT, state) to the new partition
+    new partition has the number  -> continue with the next handover
 
-**Delivery**: A marker written twice, late, or by two bridges at once is fenced by its number. A mover that dies between
-OUT and IN leaves all that the next one needs in the old partition's dedup state. **Bounds**: MARKERS_MAX markers under
-way; a shard is not given up where IN, which carries its state, would have more than MARKER_BYTES_MAX bytes.
+Guarantees: a marker that is written twice, late, or by two bridges at once is fenced by its table number. If a mover
+dies between OUT and IN, the old partition's deduplication state has everything that the next mover needs.
+
+Limits: at most MARKERS_MAX markers are in flight. A shard is not released if its IN marker, which carries its state,
+would exceed MARKER_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -39,15 +41,19 @@ __all__ = [
 
 MARKERS_MAX = 64
 MARKER_BYTES_MAX = limits.LOG_RECORD_BYTES_MAX * 3 // 4
-"""Of an IN when OUT is written. The last quarter is for what comes before OUT is there, which may be late. Some 40,000
-devices with one session each reach it, or 13 that start every ten minutes; their shard stays where it is."""
+"""The largest that an IN marker may be at the time when its OUT marker is written.
+
+The remaining quarter of a record is for state that is added before the OUT marker arrives, which may be late. About
+40,000 devices with one session each reach the limit, as do 13 devices that restart every ten minutes. Their shard then
+stays where it is.
+"""
 
 Dedups = Mapping[int, PartitionDedup]
-"""Partition -> its dedup state, of those that are taken up."""
+"""The deduplication states of the restored partitions, by partition."""
 
 
 class Handover(NamedTuple):
-    """By table `number` a shard goes from partition `old` to partition `new`."""
+    """The move of a shard from partition `old` to partition `new`, as required by shard table `number`."""
 
     number: int
     old: int
@@ -55,8 +61,10 @@ class Handover(NamedTuple):
 
 
 class Due(NamedTuple):
-    """A marker to append to `partition`. `message` is empty where the shard's state is too large: `in_bytes` is about
-    what its IN has."""
+    """A marker to append to `partition`.
+
+    `message` is empty if the shard's state is too large. `in_bytes` is the approximate size of the IN marker.
+    """
 
     kind: Kind
     shard: int
@@ -67,7 +75,7 @@ class Due(NamedTuple):
 
 
 def handovers(tables: Sequence[Table], shard: int) -> list[Handover]:
-    """Where the shard goes, table after table; `tables` are all that count."""
+    """Return the shard's moves in table order. `tables` must be all valid shard tables."""
     owners = [table.partitions[shard] for table in tables]
     return [
         Handover(index + 1, owners[index - 1], owners[index])
@@ -77,18 +85,18 @@ def handovers(tables: Sequence[Table], shard: int) -> list[Handover]:
 
 
 def _stage(shard: int, handover: Handover, dedups: Dedups) -> Kind | None:
-    """The marker that the handover lacks, or None: it is done, or something later took its place."""
+    """Return the kind of marker that the handover needs next, or None if it is complete or was superseded."""
     old, new = dedups[handover.old], dedups[handover.new]
     if old.owns_shard(shard) and old.table_number(shard) < handover.number:
         return Kind.OUT
-    gave_up = not old.owns_shard(shard) and old.table_number(shard) == handover.number
-    if gave_up and new.table_number(shard) < handover.number:
+    released = not old.owns_shard(shard) and old.table_number(shard) == handover.number
+    if released and new.table_number(shard) < handover.number:
         return Kind.IN
     return None
 
 
 def next_due(shard: int, path: Sequence[Handover], dedups: Dedups) -> Due | None:
-    """The next marker for the shard, or None: all are written, or a partition that is asked for is not taken up."""
+    """Return the shard's next marker, or None if all are written or a partition involved is not restored yet."""
     for handover in path:
         if handover.old not in dedups or handover.new not in dedups:
             return None
@@ -96,17 +104,17 @@ def next_due(shard: int, path: Sequence[Handover], dedups: Dedups) -> Due | None
         if kind is None:
             continue
         number = handover.number
-        came, in_bytes = _in_marker(shard, handover, dedups[handover.old])
+        in_marker, in_bytes = _in_marker(shard, handover, dedups[handover.old])
         if kind is Kind.OUT:
             fits = in_bytes <= MARKER_BYTES_MAX
             message = encode_marker(Kind.OUT, shard=shard, table_number=number) if fits else b""
             return Due(kind, shard, number, handover.old, message, in_bytes)
-        return Due(kind, shard, number, handover.new, came, in_bytes)
+        return Due(kind, shard, number, handover.new, in_marker, in_bytes)
     return None
 
 
 def _in_marker(shard: int, handover: Handover, old: PartitionDedup) -> tuple[bytes, int]:
-    """The IN marker by what `old` has now, or nothing where no record can hold it, and its size."""
+    """Return the IN marker for the current state of `old`, and its size. It is empty if it exceeds a record's size."""
     try:
         message = encode_marker(
             Kind.IN,
@@ -122,10 +130,10 @@ def _in_marker(shard: int, handover: Handover, old: PartitionDedup) -> tuple[byt
 
 
 def owner(shard: int, first: int, path: Sequence[Handover], dedups: Dedups) -> int | None:
-    """The partition that accepts the shard's records now, by the deduplicates; None between OUT and IN, and while
-    unknown.
+    """Return the partition that currently accepts the shard's records, or None between OUT and IN or if unknown.
 
-    Where two own it (a log was rewound and lost an OUT) the later table's counts: what the other accepted is there.
+    Two partitions can own a shard if a truncated log has lost an OUT marker. The one from the later table wins, because
+    its state includes what the other had accepted.
     """
     for partition in [handover.new for handover in reversed(path)] + [first]:
         if partition not in dedups:
@@ -136,36 +144,40 @@ def owner(shard: int, first: int, path: Sequence[Handover], dedups: Dedups) -> i
 
 
 def missing(tables: Sequence[Table], dedups: Dedups) -> list[Table] | None:
-    """Tables after the last of `tables`, where markers in the partitions have higher numbers: what the topic of the
-    tables lost when it was truncated. By them each shard comes to where the dedup states of all partitions have it,
-    with the number that it has there; a move that had not begun is forgotten. None where a shard is between OUT and IN:
-    only the lost table says where it goes."""
+    """Reconstruct the shard tables that were lost when their topic was truncated.
+
+    Tables are lost if markers in the partitions have higher table numbers than the last of `tables`. The reconstructed
+    tables put each shard where the deduplication states have it, under the table number that it has there. A move that
+    had not started is forgotten.
+
+    Return None if a shard is between OUT and IN, because only the lost table says where it was going.
+    """
     highest = max(dedup.table_number(shard) for dedup in dedups.values() for shard in range(limits.SHARDS))
     if highest <= len(tables):
         return []
-    places: list[tuple[int, int]] = []
+    placements: list[tuple[int, int]] = []
     for shard in range(limits.SHARDS):
         owners = [(dedup.table_number(shard), number) for number, dedup in dedups.items() if dedup.owns_shard(shard)]
         if not owners:
             return None
-        places.append(max(owners))
-    found: list[Table] = []
-    while len(tables) + len(found) < highest:
-        last = (found or tables)[-1]
-        found.append(
+        placements.append(max(owners))
+    lost_tables: list[Table] = []
+    while len(tables) + len(lost_tables) < highest:
+        last = (lost_tables or tables)[-1]
+        lost_tables.append(
             following(
                 last,
                 [
                     partition if number <= last.number + 1 else before
-                    for (number, partition), before in zip(places, last.partitions, strict=True)
+                    for (number, partition), before in zip(placements, last.partitions, strict=True)
                 ],
             )
         )
-    return found
+    return lost_tables
 
 
 class Moves:
-    """All shards: where they are, what is due. It remembers only what the tables and deduplicates say."""
+    """Tracks the owner and the due markers of every shard, as derived from the tables and deduplication states."""
 
     def __init__(self) -> None:
         self._tables: list[Table] = []
@@ -176,17 +188,17 @@ class Moves:
 
     @property
     def table(self) -> Table:
-        """The current table; only when there is one."""
+        """The current shard table. At least one table must have been set."""
         return self._tables[-1]
 
     @property
     def tables(self) -> list[Table]:
-        """All tables that count; do not change it."""
+        """All valid shard tables. Do not modify the list."""
         return self._tables
 
     @property
     def number(self) -> int:
-        """Number of the current table, 0 before the first."""
+        """The number of the current shard table, or 0 if there is none yet."""
         return len(self._tables)
 
     @property
@@ -195,26 +207,27 @@ class Moves:
         return frozenset(self._pending)
 
     def follow(self, tables: Sequence[Table]) -> None:
-        """The tables as they are now."""
         self._tables = list(tables)
         self._paths = {shard: handovers(tables, shard) for shard in range(limits.SHARDS)}
         self.changed()
 
     def changed(self) -> None:
-        """A marker was deduplicated, or a dedup state was loaded anew: nothing derived is right any more."""
+        """Discard everything derived. Call this after a marker was applied or a deduplication state was restored."""
         self._owners.clear()
         self._pending = {shard for shard, path in self._paths.items() if path}
 
     def owner(self, shard: int, dedups: Dedups) -> int | None:
-        """As `owner`, remembered until something changes."""
+        """Return the result of `find_owner()`, cached until `invalidate()` is called."""
         if shard not in self._owners:
             self._owners[shard] = owner(shard, self._tables[0].partitions[shard], self._paths[shard], dedups)
         return self._owners[shard]
 
     def due(self, dedups: Dedups, serves: Callable[[int], bool]) -> list[Due]:
-        """Markers to append now, each counted as under way until `settled`; a shard that cannot be given up is told of
-        once, until something changes."""
-        found: list[Due] = []
+        """Return the markers to append now. Each counts as in flight until `finish_marker()` is called.
+
+        A shard that is too large to move is returned only once, until `invalidate()` is called.
+        """
+        markers: list[Due] = []
         for shard in sorted(self._pending):
             if len(self._under_way) >= MARKERS_MAX:
                 break
@@ -225,15 +238,17 @@ class Moves:
                 if _all_known(self._paths[shard], dedups):
                     self._pending.discard(shard)
                 continue
-            found.append(marker)
+            markers.append(marker)
             if marker.message:
                 self._under_way.add(shard)
             else:
                 self._pending.discard(shard)
-        return found
+        return markers
 
     def settled(self, shard: int) -> None:
-        """The append of the shard's marker was answered, or failed; what it came to the deduplicates say."""
+        """Record that the append of the shard's marker has completed or failed. The deduplication states show its
+        effect.
+        """
         self._under_way.discard(shard)
 
 

@@ -1,12 +1,16 @@
-"""Checkpoints: a partition's dedup state as a record of `edgewater.checkpoints`, so that a bridge need not read it all.
+"""Encode, decode and select checkpoints.
 
-A record's value is msgpack [version, topic id of edgewater.batches, offset, dedup state, checksum of the record before
-that offset]. Several bridges write them, and a paused one may write late. So the last one written does not count, but
-the one with the highest offset whose topic id and last record are those of the log.
+A checkpoint stores a partition's deduplication state as a record in `edgewater.checkpoints`, so that a bridge does not
+have to read the whole partition. The record's value is the msgpack array [version, topic id of edgewater.batches,
+offset, deduplication state, checksum of the record before that offset].
 
-**Delivery**: the last CHECKPOINTS_KEPT stay, so that one fits a log that was truncated and whose first records are
-deleted; older ones go when a newer one is durable. **Bounds**: CHECKPOINT_BYTES_MAX; a larger state is not written, and
-an alarm says so.
+Several bridges write checkpoints, and a paused bridge may write late. So the valid checkpoint is not the last one
+written, but the one with the highest offset whose topic id and last record match the log.
+
+Guarantees: the last CHECKPOINTS_KEPT checkpoints are retained, so that one still matches a log that was truncated and
+whose first records are deleted. Older ones are deleted once a newer one is durable.
+
+Limits: a state larger than CHECKPOINT_BYTES_MAX is not written, and raises a service alert instead.
 """
 
 from __future__ import annotations
@@ -36,12 +40,11 @@ CHECKPOINTS_KEPT = 10
 _VERSION = 2
 
 END = -1
-"""As an offset to read to: the end of the log, whatever it is now."""
+"""A target offset that means the current end of the log."""
 
 
 class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
-    """One checkpoint; `offset` is the dedup state's `next_offset`. `last_record_crc` is None before the first
-    record."""
+    """A deduplication state whose `next_offset` is `offset`. `last_record_crc` is None before the first record."""
 
     version: int
     topic_id: str
@@ -51,16 +54,19 @@ class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Kept(NamedTuple):
-    """A checkpoint and where it is in the checkpoint topic."""
+    """A checkpoint and its offset (`position`) in the checkpoint topic."""
 
     position: int
     checkpoint: Checkpoint
 
 
 def encode_checkpoint(topic_id: str, dedup: PartitionDedup, last_crc: int | None) -> bytes:
-    """The record's value; `last_crc` is the last deduplicated record's. LimitError above CHECKPOINT_BYTES_MAX."""
-    found = Checkpoint(_VERSION, topic_id, dedup.next_offset, dedup.to_bytes(), last_crc)
-    data = msgspec.msgpack.encode(found)
+    """Return the value of a checkpoint record. `last_crc` is the checksum of the last record in `dedup`.
+
+    Raise LimitError if the value exceeds CHECKPOINT_BYTES_MAX.
+    """
+    checkpoint = Checkpoint(_VERSION, topic_id, dedup.next_offset, dedup.to_bytes(), last_crc)
+    data = msgspec.msgpack.encode(checkpoint)
     if len(data) > limits.CHECKPOINT_BYTES_MAX:
         raise LimitError(
             "checkpoint bytes", len(data), limits.CHECKPOINT_BYTES_MAX, "spread the devices over more partitions"
@@ -69,28 +75,28 @@ def encode_checkpoint(topic_id: str, dedup: PartitionDedup, last_crc: int | None
 
 
 def decode_checkpoint(data: bytes) -> Checkpoint:
-    """The checkpoint in a record's value; DecodeError when it is none, StopError when it is of a newer version."""
+    """Decode a checkpoint record. Raise DecodeError if it is invalid, and StopError if a newer version wrote it."""
     stop_at_newer(data, _VERSION, "checkpoint")
     try:
-        found = msgspec.msgpack.decode(data, type=Checkpoint)
+        checkpoint = msgspec.msgpack.decode(data, type=Checkpoint)
     except UNREADABLE as error:
         raise DecodeError(f"not a checkpoint: {error}") from None
-    if found.version != _VERSION:
-        raise DecodeError(f"checkpoint of version {found.version}; this program reads {_VERSION}")
-    return found
+    if checkpoint.version != _VERSION:
+        raise DecodeError(f"checkpoint of version {checkpoint.version}; this program reads {_VERSION}")
+    return checkpoint
 
 
-def highest(kept: Iterable[Kept], topic_id: str, offset_max: int) -> Kept | None:
-    """Of this topic, the one with the highest offset that is not above `offset_max`."""
-    fitting = [k for k in kept if k.checkpoint.topic_id == topic_id and k.checkpoint.offset <= offset_max]
-    return max(fitting, key=lambda k: (k.checkpoint.offset, -k.position), default=None)
+def highest(checkpoints: Iterable[Kept], topic_id: str, offset_max: int) -> Kept | None:
+    """Return the checkpoint of topic `topic_id` with the highest offset up to `offset_max`, or None."""
+    candidates = [k for k in checkpoints if k.checkpoint.topic_id == topic_id and k.checkpoint.offset <= offset_max]
+    return max(candidates, key=lambda k: (k.checkpoint.offset, -k.position), default=None)
 
 
-def positions_kept(kept: Iterable[Kept], counting: Kept) -> list[int]:
-    """Where the last CHECKPOINTS_KEPT are when `counting` is the one that counts; what is before them may go."""
+def positions_kept(checkpoints: Iterable[Kept], current: Kept) -> list[int]:
+    """Return the positions of the last CHECKPOINTS_KEPT checkpoints up to `current`. Earlier ones may be deleted."""
     positions = sorted(
-        k.position
-        for k in kept
-        if k.checkpoint.topic_id == counting.checkpoint.topic_id and k.position <= counting.position
+        stored.position
+        for stored in checkpoints
+        if stored.checkpoint.topic_id == current.checkpoint.topic_id and stored.position <= current.position
     )
     return positions[-CHECKPOINTS_KEPT:]

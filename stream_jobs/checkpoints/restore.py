@@ -1,12 +1,13 @@
-"""How a bridge takes up a partition: it loads the newest checkpoint that fits, then reads the records after it.
+"""Restore a partition's deduplication state from the newest matching checkpoint and the records after it.
 
-Two faults are reported and repaired: the topic was made anew (its id differs), or the log was truncated (it ends before
-a checkpoint, or has another record where a checkpoint's last one was). Then the log is read from a checkpoint that
-fits, or from its start, and the other checkpoints are replaced before anything is appended (`Restored.replace`):
-otherwise a later restart could load a wrong one. Devices whose batches are gone say so in their hello, and `lost`
-records follow.
+Two faults are reported and repaired. Either the topic was recreated, so its id differs. Or the log was truncated, so it
+ends before a checkpoint or has a different record where the checkpoint's last record was.
 
-**Bounds**: one record at a time in memory; CHECKPOINTS_MAX checkpoints.
+The log is then read from a checkpoint that still matches, or from its start. The caller must replace the other
+checkpoints before appending anything (`RestoredPartition.replace`), because a later restart could load a wrong one.
+Devices whose batches were lost reveal that in their hello, and gap records with the reason `lost` are appended.
+
+Limits: one record at a time and at most CHECKPOINTS_MAX checkpoints are in memory.
 """
 
 from __future__ import annotations
@@ -31,15 +32,18 @@ CHECKPOINTS_MAX = 10_000
 
 
 class LogReader(RecordReader, Protocol):
-    """What restoring needs of `kafka_client.LogClient`."""
+    """The methods of `kafka_client.LogClient` that restoring uses."""
 
     def topic_id(self, topic: str) -> str: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """The dedup state up to the end of the log, and the checksum of the last record in it, None when none is known.
-    `replace`: write a checkpoint now and delete all the others."""
+    """A partition's deduplication state up to the end of the log.
+
+    `last_crc` is the checksum of the last record, or None if it is unknown. If `replace` is true, the caller must write
+    a checkpoint now and delete all others.
+    """
 
     dedup: PartitionDedup
     last_crc: int | None
@@ -48,11 +52,11 @@ class Restored:
     alarms: tuple[str, ...]
     replace: bool
     checkpoints: list[int]
-    """Where those that stay are in their topic."""
+    """The offsets of the retained checkpoints in the checkpoint topic."""
 
 
 def header_of(value: bytes) -> tuple[Header | None, bytes | memoryview]:
-    """Header and body of a record's value, or (None, no bytes) where there is no header."""
+    """Return the header and body of a record's value, or (None, b"") if it has no valid header."""
     try:
         return decode_header(value)
     except DecodeError:
@@ -60,7 +64,7 @@ def header_of(value: bytes) -> tuple[Header | None, bytes | memoryview]:
 
 
 def read_checkpoints(log: RecordReader, partition: int) -> tuple[list[Kept], list[str]]:
-    """All checkpoints of a partition, and an alarm for each record that is none."""
+    """Return all checkpoints of a partition, and an alert message for each record that is not a valid checkpoint."""
     while True:
         start, end = log.offsets(LOG_CHECKPOINTS, partition)
         try:
@@ -68,80 +72,88 @@ def read_checkpoints(log: RecordReader, partition: int) -> tuple[list[Kept], lis
         except LogChangedError:
             if log.offsets(LOG_CHECKPOINTS, partition)[0] <= start:
                 raise
-            # A bridge has written a new one and deleted the oldest meanwhile.
+            # A bridge has just written a new checkpoint and deleted the oldest, so read them again.
 
 
 def _read_checkpoints(log: RecordReader, partition: int, start: int, end: int) -> tuple[list[Kept], list[str]]:
-    kept: list[Kept] = []
-    alarms: list[str] = []
+    checkpoints: list[Kept] = []
+    alerts: list[str] = []
     for record in log.read(LOG_CHECKPOINTS, partition, start, end):
         try:
-            kept.append(Kept(record.offset, decode_checkpoint(record.value)))
+            checkpoints.append(Kept(record.offset, decode_checkpoint(record.value)))
         except DecodeError as error:
-            alarms.append(f"{LOG_CHECKPOINTS}/{partition} record {record.offset}: {error}")
-        if len(kept) > CHECKPOINTS_MAX:
+            alerts.append(f"{LOG_CHECKPOINTS}/{partition} record {record.offset}: {error}")
+        if len(checkpoints) > CHECKPOINTS_MAX:
             raise StopError(f"{LOG_CHECKPOINTS}/{partition} has more than {CHECKPOINTS_MAX} records; delete older ones")
-    return kept, alarms
+    return checkpoints, alerts
 
 
 def counting_checkpoint(
-    log: RecordReader, partition: int, kept: Sequence[Kept], topic_id: str
+    log: RecordReader, partition: int, checkpoints: Sequence[Kept], topic_id: str
 ) -> tuple[Kept | None, list[Kept]]:
-    """The checkpoint that counts, and those with a higher offset that are of another history of the same topic."""
+    """Return the newest checkpoint that matches the log, and the higher ones that a truncation has made stale."""
     _, end = log.offsets(LOG_BATCHES, partition)
-    of_another_history = [k for k in kept if k.checkpoint.topic_id == topic_id and k.checkpoint.offset > end]
-    rest = list(kept)
-    while (found := highest(rest, topic_id, end)) is not None:
-        if fits(log, partition, found.checkpoint.offset, found.checkpoint.last_record_crc):
+    stale = [
+        stored for stored in checkpoints if stored.checkpoint.topic_id == topic_id and stored.checkpoint.offset > end
+    ]
+    remaining = list(checkpoints)
+    while (candidate := highest(remaining, topic_id, end)) is not None:
+        if fits(log, partition, candidate.checkpoint.offset, candidate.checkpoint.last_record_crc):
             break
-        of_another_history.append(found)
-        rest.remove(found)
-    return found, of_another_history
+        stale.append(candidate)
+        remaining.remove(candidate)
+    return candidate, stale
 
 
 def restore(log: LogReader, partition: int, table: Table) -> Restored:
-    """The dedup state of `partition` up to the end of the log as it is now. `table` is table 1.
+    """Rebuild the deduplication state of `partition` up to the current end of the log. `table` is shard table 1.
 
-    StopError where records that no checkpoint covers are deleted; RetryError and LogChangedError as the log's.
+    Raise StopError if deleted records are not covered by any checkpoint. The log client's RetryError and
+    LogChangedError are passed on.
     """
     topic_id = log.topic_id(LOG_BATCHES)
-    kept, alarms = read_checkpoints(log, partition)
+    checkpoints, alerts = read_checkpoints(log, partition)
     start, end = log.offsets(LOG_BATCHES, partition)
-    found, of_another_history = counting_checkpoint(log, partition, kept, topic_id)
-    others = [k.checkpoint for k in kept if k.checkpoint.topic_id != topic_id]
-    if others:
-        alarms.append(
-            f"{LOG_BATCHES} was made anew: checkpoints of partition {partition} are of topic {others[-1].topic_id}, "
-            f"it is {topic_id} now; deduplicating what it has"
+    valid, stale = counting_checkpoint(log, partition, checkpoints, topic_id)
+    of_old_topic = [stored.checkpoint for stored in checkpoints if stored.checkpoint.topic_id != topic_id]
+    if of_old_topic:
+        alerts.append(
+            f"{LOG_BATCHES} was recreated: the checkpoints of partition {partition} belong to topic id "
+            f"{of_old_topic[-1].topic_id}, but its id is now {topic_id}; rebuilding the deduplication state from its records"
         )
-    if of_another_history:
-        offset = max(k.checkpoint.offset for k in of_another_history)
-        what = f"it ends at {end}" if offset > end else f"it has another record at {offset - 1}"
-        alarms.append(
-            f"{LOG_BATCHES}/{partition} was rewound: {what}, a checkpoint is at {offset}; deduplicating what it has"
+    if stale:
+        offset = max(stored.checkpoint.offset for stored in stale)
+        evidence = f"it ends at {end}" if offset > end else f"it has another record at {offset - 1}"
+        alerts.append(
+            f"{LOG_BATCHES}/{partition} was rewound: {evidence}, a checkpoint is at {offset}; "
+            "rebuilding the deduplication state from its records"
         )
-    dedup = _start(found, partition, table, start)
-    first, last_crc = dedup.next_offset, found.checkpoint.last_record_crc if found else None
+    dedup = _start(valid, partition, table, start)
+    first = dedup.next_offset
+    last_crc = valid.checkpoint.last_record_crc if valid else None
     for record in log.read(LOG_BATCHES, partition, first, end):
         header, body = header_of(record.value)
         dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if header and not header.device else b"")
         last_crc = record.crc32
     if dedup.next_offset < end:
         raise RetryError(f"{LOG_BATCHES}/{partition} ended at {dedup.next_offset} while it was read up to {end}")
-    replace = bool(others or of_another_history)
-    positions = positions_kept(kept, found) if found else []
-    return Restored(dedup, last_crc, topic_id, end - first, tuple(alarms), replace, positions)
+    replace = bool(of_old_topic or stale)
+    positions = positions_kept(checkpoints, valid) if valid else []
+    return Restored(dedup, last_crc, topic_id, end - first, tuple(alerts), replace, positions)
 
 
-def _start(found: Kept | None, partition: int, table: Table, log_start: int) -> PartitionDedup:
+def _start(stored: Kept | None, partition: int, table: Table, log_start: int) -> PartitionDedup:
     dedup = PartitionDedup(partition, table.partitions)
-    if found is not None:
-        dedup = PartitionDedup.from_bytes(found.checkpoint.state)
-        if dedup.partition != partition or dedup.next_offset != found.checkpoint.offset:
-            raise StopError(f"checkpoint at {LOG_CHECKPOINTS}/{partition} record {found.position} is of another place")
+    if stored is not None:
+        dedup = PartitionDedup.from_bytes(stored.checkpoint.state)
+        if dedup.partition != partition or dedup.next_offset != stored.checkpoint.offset:
+            raise StopError(
+                f"checkpoint at {LOG_CHECKPOINTS}/{partition} record {stored.position} belongs to a different "
+                "partition or offset"
+            )
     if dedup.next_offset < log_start:
         raise StopError(
             f"{LOG_BATCHES}/{partition}: records {dedup.next_offset} to {log_start - 1} are deleted and no "
-            f"checkpoint in {LOG_CHECKPOINTS} covers them; restore that topic from a copy"
+            f"checkpoint in {LOG_CHECKPOINTS} covers them; restore that topic from a backup"
         )
     return dedup

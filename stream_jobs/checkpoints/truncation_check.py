@@ -1,7 +1,7 @@
-"""Detects a log that was truncated, for example by power loss, and has grown again since.
+"""Detect a log that was truncated, for example by a power loss, and has grown again since.
 
-Its length does not tell. So whoever keeps an offset also keeps the checksum of the record before it (`record_crc32`),
-and reads that record first when reading on. Another one there is a LogChangedError.
+The log's length does not reveal that. So every reader stores, along with its offset, the checksum of the record before
+it (`record_crc32`), and rereads that record when it resumes. A different record there raises LogChangedError.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ __all__ = ["RecordReader", "fits", "read_on"]
 
 
 class RecordReader(Protocol):
-    """What is needed of `kafka_client.LogClient`."""
+    """The methods of `kafka_client.LogClient` that this module uses."""
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]: ...
 
@@ -25,10 +25,13 @@ class RecordReader(Protocol):
 
 
 def read_on(log: RecordReader, partition: int, following: int, last_crc: int | None, until: int) -> Iterator[LogRecord]:
-    """The records of `edgewater.batches` from offset `following` up to, not including, `until` (END: all there are).
+    """Yield the records of `edgewater.batches` from offset `following` up to, but excluding, `until` (which may be
+    END).
 
-    `last_crc` is of the record before, None where it is not known. LogChangedError where the log has another one there,
-    ends before, or has deleted some of what is asked for. With `until` = `following` nothing but that is looked at.
+    `last_crc` is the checksum of the preceding record, or None if it is unknown. If `until` equals `following`, only
+    that checksum is verified.
+
+    Raise LogChangedError if the preceding record differs, the log ends too early, or requested records are deleted.
     """
     start, end = log.offsets(LOG_BATCHES, partition)
     if start > following:
@@ -48,9 +51,10 @@ def read_on(log: RecordReader, partition: int, following: int, last_crc: int | N
 
 
 def fits(log: RecordReader, partition: int, offset: int, last_crc: int | None) -> bool:
-    """Whether the log reaches `offset` and has the record before it, as far as that is known and not deleted.
+    """Return True if the log reaches `offset` and the record before it has the checksum `last_crc`.
 
-    So whoever deletes what a checkpoint covers keeps its last record.
+    The checksum cannot be compared if it is unknown or the record is deleted. For that reason, code that trims the log
+    up to a checkpoint keeps the checkpoint's last record.
     """
     start, end = log.offsets(LOG_BATCHES, partition)
     if end < offset:

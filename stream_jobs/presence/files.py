@@ -1,7 +1,9 @@
-"""The files by which a bridge or mapping tells of the devices that it hears, and knows them again after a restart.
+"""Write the devices that a bridge or mapping has seen to status files, and reload them after a restart.
 
-Its status has those worth showing. Who needs all, as alarms of silence do, makes the folder ALL_DEVICES beside it.
-**Bounds**: to list all takes a fiftieth of the time at most.
+The normal status file lists only the most relevant devices. A process that needs all of them, as the no-data alarms do,
+creates the folder ALL_DEVICES next to that file.
+
+Limits: writing the complete list uses at most a fiftieth of the process's time.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ _KEPT_S = 600
 
 
 class DeviceFiles:
-    """Of the part `name`; `devices` gets those of the process before."""
+    """The device status files of the service `name`. The constructor loads the previous process's list into `devices`."""
 
     def __init__(self, run_dir: str, name: str, devices: Devices, now_us: int) -> None:
         self._devices = devices
@@ -32,15 +34,17 @@ class DeviceFiles:
         self._all: StatusFile | None = None
         self._all_at_s = 0.0
         if self._folder is not None:
-            shown, listed = read_status(run_dir, self._name) or {}, read_status(self._folder, self._name, ALL_BYTES_MAX)
-            devices.recall(listed if listed and listed["pid"] == shown.get("pid") else shown, now_us)
+            summary = read_status(run_dir, self._name) or {}
+            complete = read_status(self._folder, self._name, ALL_BYTES_MAX)
+            devices.recall(complete if complete and complete["pid"] == summary.get("pid") else summary, now_us)
 
     def write(self, now_us: int) -> None:
-        """As they are now."""
-        began_s, fields = time.monotonic(), self._devices.fields(now_us)
+        """Write the summary and, if it is requested and due, the complete list."""
+        started_s = time.monotonic()
+        fields = self._devices.fields(now_us)
         has_more = fields["known"] > len(fields["devices"])
-        if has_more and began_s >= self._all_at_s and self._folder is not None and self._folder.is_dir():
+        if has_more and started_s >= self._all_at_s and self._folder is not None and self._folder.is_dir():
             self._all = self._all or StatusFile(self._folder, self._name, kept_every_s=_KEPT_S, bytes_max=ALL_BYTES_MAX)
             self._all.write(devices=self._devices.listed())
-            self._all_at_s = began_s + 50 * (time.monotonic() - began_s)
+            self._all_at_s = started_s + 50 * (time.monotonic() - started_s)
         self._shown.write(**fields)

@@ -1,14 +1,15 @@
-"""What a process that hears devices knows of each, for people: when it was last heard, what it sent, what it last said
-of itself, and whether it has fallen silent.
+"""Track when each device was last seen, what it sent, its last health report, and whether it has gone silent.
 
-A device is silent when it misses SILENT_TIMES of its own usual intervals, or for IRREGULAR_US where it sends when
-something happens; an agent says every 10 s how it is. One that has said that it ends is not silent, nor is one that
-came only once, or all at once as a replayed file does.
+A device is silent once it has missed SILENT_TIMES of its usual intervals. An agent sends a health report every 10 s. A
+device that sends on events rather than on a schedule is silent only after IRREGULAR_US. A device is never silent if it
+reported a clean shutdown, was seen only once, or sent everything in one burst, as a replayed file does.
 
-**Delivery**: a hint; no row depends on it. Reports may be lost, doubled or late.
-**Bounds**: `devices_max` devices (the longest unheard is forgotten), some 400 bytes each and what its problem needs; a
-status of at most SHOWN_MAX devices and SHOWN_BYTES_MAX bytes: the silent ones first, then those with a problem, those
-with a backlog, those heard last. One look-up a message; a status walks over those it shows, not over all.
+This is informational, and no row depends on it. Health reports may be lost, duplicated or late.
+
+Limits: at most `devices_max` devices are tracked, and the least recently seen one is evicted. Each takes about 400
+bytes plus the text of its problem. The status lists at most SHOWN_MAX devices in SHOWN_BYTES_MAX bytes: first the
+silent ones, then those with a problem, those with a backlog, and those seen most recently. A message costs one lookup,
+and building the status visits only the listed devices.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ __all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "SILENT_MIN_US", "SILENT_TIMES", "Dev
 
 SHOWN_MAX = 500
 SHOWN_BYTES_MAX = STATUS_BYTES_MAX - 16 * 1024
-"""Of the devices' entries; the rest of the status file has room beside them."""
+"""The size limit for the device entries. It leaves space for the rest of the status file."""
 SILENT_TIMES = 4
 SILENT_MIN_US = 30_000_000
 IRREGULAR_US = 86_400_000_000
 GONE_US = 7 * 86_400_000_000
-"""Who is silent for so long was taken away."""
+"""A device that has been silent for this long is assumed to be decommissioned."""
 _BURST_US = 1_000_000
-"""Messages closer together are one thing said in several."""
+"""Messages that are closer together than this count as one transmission."""
 _REPORTS_US = 10_000_000
 
 
@@ -49,15 +50,16 @@ class _Device:
     report: Report | None = None
     reported_us: int = 0
     usual_us: float = 0.0
-    """Between two messages, as a running mean, and how much that varies; 0 before the second."""
+    """The moving average of the time between messages, or 0 before the second message."""
     spread_us: float = 0.0
+    """The moving average of the deviation from `usual_us`."""
     recalled_us: int = 0
-    """Of one that an earlier process knew: its silence is counted from then on."""
+    """When the device was loaded from the previous process's status. Silence is measured from then at the earliest."""
     watched: bool = False
     forgotten: bool = False
 
     def heard(self, time_us: int) -> None:
-        """Another message."""
+        """Update the last-seen time and the estimate of the device's interval."""
         gap_us = time_us - self.seen_us
         self.seen_us = time_us
         if gap_us < _BURST_US:
@@ -65,24 +67,24 @@ class _Device:
         if not self.usual_us:
             self.usual_us = self.spread_us = gap_us
             return
-        # One long silence is no new habit.
-        off_us = min(gap_us, SILENT_TIMES * self.usual_us) - self.usual_us
-        self.spread_us += (min(abs(off_us), self.usual_us) - self.spread_us) / 4
-        self.usual_us += off_us / 8
+        # Cap the gap, so that a single long outage does not distort the usual interval.
+        deviation_us = min(gap_us, SILENT_TIMES * self.usual_us) - self.usual_us
+        self.spread_us += (min(abs(deviation_us), self.usual_us) - self.spread_us) / 4
+        self.usual_us += deviation_us / 8
 
     @property
     def interval_us(self) -> float:
-        """How often it usually comes; 0: not known."""
+        """The expected time between messages, or 0 if it is unknown."""
         return self.usual_us if self.report is None else max(self.usual_us, _REPORTS_US)
 
     @property
     def regular(self) -> bool:
-        """Whether it comes by the clock, and not when something happens."""
+        """Whether the device sends on a schedule rather than on events."""
         return self.report is not None or self.spread_us <= self.usual_us / 2
 
     @property
     def silent_at_us(self) -> float:
-        """When it will have been silent for too long."""
+        """The time at which the device counts as silent unless another message arrives."""
         if not self.interval_us or (self.report is not None and self.report.ended):
             return math.inf
         least_us = SILENT_MIN_US if self.regular else IRREGULAR_US
@@ -90,11 +92,11 @@ class _Device:
 
     @property
     def trouble(self) -> tuple[bool, int]:
-        """What makes it worth showing first: a problem, then the larger backlog."""
+        """The sort key for the status: first whether there is a problem, then the size of the backlog."""
         return (False, 0) if self.report is None else (bool(self.report.problem), self.report.backlog_bytes)
 
     def fields(self) -> dict[str, Any]:
-        found: dict[str, Any] = {
+        fields: dict[str, Any] = {
             "device": self.name,
             "seen_at": self.seen_us / 1e6,
             "rows": self.rows,
@@ -103,7 +105,7 @@ class _Device:
             "regular": self.regular,
         }
         if self.report is not None:
-            found |= {
+            fields |= {
                 "reported_at": self.reported_us / 1e6,
                 "backlog_batches": self.report.backlog_batches,
                 "backlog_bytes": self.report.backlog_bytes,
@@ -111,37 +113,39 @@ class _Device:
                 "problem": self.report.problem,
             }
             if self.report.ended:
-                found["ended"] = True
-        return found
+                fields["ended"] = True
+        return fields
 
 
 class Devices:
-    """The devices heard since the process started, the one heard last at the end."""
+    """The devices seen since the process started, ordered from least to most recently seen."""
 
     def __init__(self, devices_max: int) -> None:
         self._devices_max = devices_max
         self._known: OrderedDict[str, _Device] = OrderedDict()
-        # Those with a problem, and the others with a backlog; the one that reported last at the end.
+        # Devices with a problem, and other devices with a backlog. Both are ordered by the time of their last report.
         self._with_problem: dict[str, _Device] = {}
         self._with_backlog: dict[str, _Device] = {}
         self._backlogs = self._backlog_batches = self._backlog_bytes = 0
         self._watched: list[tuple[float, int, _Device]] = []
-        """A heap: when to look whether a device is silent, each once."""
+        """A heap of the times at which to check devices for silence. Each device occurs at most once."""
         self._watches = itertools.count()
         self._silent: dict[str, _Device] = {}
 
     def recall(self, fields: Mapping[str, Any], now_us: int) -> None:
-        """Know the devices that an earlier process had in its status, so that one that is gone since is missed."""
+        """Load the devices from the previous process's status, so that a device that never returns is reported as
+        silent.
+        """
         devices = fields.get("devices")
-        for one in reversed(devices) if isinstance(devices, list) else ():
+        for entry in reversed(devices) if isinstance(devices, list) else ():
             try:
-                seen_us, usual_us = int(one["seen_at"] * 1e6), float(one["usual_s"] * 1e6)
-                if one.get("ended") or not usual_us > 0 or seen_us < now_us - GONE_US:
+                seen_us, usual_us = int(entry["seen_at"] * 1e6), float(entry["usual_s"] * 1e6)
+                if entry.get("ended") or not usual_us > 0 or seen_us < now_us - GONE_US:
                     continue
-                device = _Device(str(one["device"]), seen_us, usual_us=usual_us, recalled_us=now_us)
-                device.spread_us = 0 if one["regular"] else usual_us
+                device = _Device(str(entry["device"]), seen_us, usual_us=usual_us, recalled_us=now_us)
+                device.spread_us = 0 if entry["regular"] else usual_us
             except (KeyError, TypeError, ValueError, OverflowError, AttributeError):
-                continue  # of another version, or damaged
+                continue  # The entry is corrupt or was written by another version.
             self._known[device.name] = device
             self._watch(device, now_us)
 
@@ -153,10 +157,10 @@ class Devices:
         if device is None:
             device = self._known[name] = _Device(name, time_us)
             if len(self._known) > self._devices_max:
-                _, forgotten = self._known.popitem(last=False)
-                forgotten.forgotten = True
-                self._silent.pop(forgotten.name, None)
-                self._count(forgotten, -1)
+                _, evicted = self._known.popitem(last=False)
+                evicted.forgotten = True
+                self._silent.pop(evicted.name, None)
+                self._count(evicted, -1)
         else:
             device.heard(time_us)
             self._known.move_to_end(name)
@@ -166,10 +170,12 @@ class Devices:
         return device
 
     def _watch(self, device: _Device, now_us: int) -> None:
-        """Look again when it may be silent, whatever comes until then."""
+        """Schedule a check for the earliest time at which the device may be silent. Later messages do not reschedule
+        it.
+        """
         if not device.watched and device.silent_at_us < math.inf:
             device.watched = True
-            # An interval that is learned meanwhile may be a shorter one.
+            # The estimated interval may shrink in the meantime.
             at_us = min(device.silent_at_us, now_us + max(SILENT_TIMES * device.usual_us, SILENT_MIN_US))
             heapq.heappush(self._watched, (at_us, next(self._watches), device))
 
@@ -187,7 +193,7 @@ class Devices:
             del self._silent[first.name]
 
     def _count(self, device: _Device, sign: int) -> None:
-        """Take the device's report into the counts and among the troubled, or out of them."""
+        """Add the device's report to the totals and the problem lists (`sign` = 1), or remove it (`sign` = -1)."""
         report = device.report
         if report is None:
             return
@@ -195,24 +201,24 @@ class Devices:
         self._backlog_batches += sign * report.backlog_batches
         self._backlog_bytes += sign * report.backlog_bytes
         if report.problem or report.backlog_batches:
-            among = self._with_problem if report.problem else self._with_backlog
+            group = self._with_problem if report.problem else self._with_backlog
             if sign > 0:
-                among[device.name] = device
+                group[device.name] = device
             else:
-                del among[device.name]
+                del group[device.name]
 
     def heard(self, name: str, time_us: int) -> None:
-        """Any message of the device."""
+        """Record a message of any kind from the device."""
         self._heard(name, time_us)
 
     def batch(self, name: str, time_us: int, rows: int, seq: int) -> None:
-        """A batch of the device that the log does not have yet."""
+        """Record a new batch from the device, one that is not in the log yet."""
         device = self._heard(name, time_us)
         device.rows += rows
         device.last_seq = seq
 
     def report(self, name: str, time_us: int, report: Report) -> None:
-        """What the device said of itself."""
+        """Record the device's health report."""
         device = self._heard(name, time_us)
         self._count(device, -1)
         device.report, device.reported_us = report, time_us
@@ -220,7 +226,7 @@ class Devices:
         self._watch(device, time_us)
 
     def fields(self, now_us: int = 0) -> dict[str, Any]:
-        """As JSON values: counts of all, and the devices worth showing; silent are those that are so at `now_us`."""
+        """Return the totals and the most relevant devices for the status file, with silence evaluated at `now_us`."""
         self._look_for_silent(now_us)
         return {
             "known": len(self._known),
@@ -233,28 +239,28 @@ class Devices:
         }
 
     def listed(self) -> list[dict[str, Any]]:
-        """All of them, the one heard last first."""
+        """Return the status entries of all devices, most recently seen first."""
         return [
-            {**one.fields(), "problem": "", "silent": name in self._silent}
-            for name, one in reversed(self._known.items())
+            {**device.fields(), "problem": "", "silent": name in self._silent}
+            for name, device in reversed(self._known.items())
         ]
 
     def _shown(self) -> list[dict[str, Any]]:
-        troubled = itertools.chain(reversed(self._with_problem.values()), reversed(self._with_backlog.values()))
-        first = sorted(itertools.islice(troubled, SHOWN_MAX), key=lambda device: device.trouble, reverse=True)
+        unhealthy = itertools.chain(reversed(self._with_problem.values()), reversed(self._with_backlog.values()))
+        prioritized = sorted(itertools.islice(unhealthy, SHOWN_MAX), key=lambda device: device.trouble, reverse=True)
         if self._silent:
-            first = [*itertools.islice(self._silent.values(), SHOWN_MAX), *first]
-            first = list({device.name: device for device in first}.values())
-        names = {device.name for device in first}
-        heard_last = (device for name, device in reversed(self._known.items()) if name not in names)
-        shown: list[dict[str, Any]] = []
-        room = SHOWN_BYTES_MAX
-        for device in itertools.islice(itertools.chain(first, heard_last), SHOWN_MAX):
+            prioritized = [*itertools.islice(self._silent.values(), SHOWN_MAX), *prioritized]
+            prioritized = list({device.name: device for device in prioritized}.values())
+        names = {device.name for device in prioritized}
+        recently_seen = (device for name, device in reversed(self._known.items()) if name not in names)
+        entries: list[dict[str, Any]] = []
+        bytes_left = SHOWN_BYTES_MAX
+        for device in itertools.islice(itertools.chain(prioritized, recently_seen), SHOWN_MAX):
             fields = device.fields()
             if device.name in self._silent:
                 fields["silent"] = True
-            room -= len(json.dumps(fields)) + 1
-            if room < 0:
+            bytes_left -= len(json.dumps(fields)) + 1
+            if bytes_left < 0:
                 break
-            shown.append(fields)
-        return shown
+            entries.append(fields)
+        return entries

@@ -156,7 +156,7 @@ def test_log_rewound_and_its_shard_tables_with_it(tmp_path: Path) -> None:
         log.start()
         assert chain.partitions() != moved
         chain.bridge.start()
-        _alarmed(chain.bridge, "lacks tables 2 to 2: .* markers in the partitions tell", told)
+        _alarmed(chain.bridge, "lacks tables 2 to 2: .* from the markers in the partitions", told)
         until(lambda: chain.partitions() == moved, what="the table to be there again")
         chain.resume()
         chain.shards("move", "20-60", "--to", "2", "--timeout-s", str(DEADLINE_S))

@@ -1,7 +1,7 @@
-"""Where shards are and where they shall be: the commands `edgewater shards ...`.
+"""The logic behind the `edgewater shards` commands in `stream_jobs/cli/shards.py`.
 
-`planning.py` decides and does no I/O; `loads.py` samples the log; `observed.py` deduplicates it;
-`stream_jobs/cli/shards.py` is the command. A command writes a shard table; the bridges move the shards.
+`current_placement.py` reads where the shards are, `load_sampling.py` measures their load, and `rebalance_plan.py`
+decides where they should go. A command only writes a new shard table; the bridges then move the shards.
 """
 
 from __future__ import annotations

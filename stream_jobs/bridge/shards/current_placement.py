@@ -1,8 +1,9 @@
-"""The log's shards as its records have them: every partition deduplicated from its checkpoint, and read on.
+"""Find out where each shard currently is, by restoring every partition's deduplication state from the message log.
 
-**Delivery**: `look` reads only. `finish` writes the markers that are due, as a bridge would; a bridge that does so at
-the same time is harmless. **Bounds**: the dedup states of all partitions in memory; each call to the log has its
-timeout.
+Guarantees: `refresh()` only reads. `finish_moves()` appends due markers as a bridge would, and it is harmless if a
+bridge does so at the same time.
+
+Limits: the deduplication states of all partitions are in memory. Every call to the log has a timeout.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ TRIES_MAX = 5
 
 
 class LogReader(Protocol):
-    """What is asked of `kafka_client.LogClient`."""
+    """The methods of `kafka_client.LogClient` that this module uses."""
 
     def all_tables(self) -> list[Table]: ...
 
@@ -43,7 +44,7 @@ class LogReader(Protocol):
 
 
 class Observed:
-    """The tables and deduplicates as of the last `look`."""
+    """The shard tables and deduplication states as of the last `refresh()`."""
 
     def __init__(self, client: LogReader) -> None:
         self._client = client
@@ -52,14 +53,16 @@ class Observed:
         self._last_crcs: dict[int, int | None] = {}
 
     def look(self) -> None:
-        """Read what came since; what is deleted meanwhile is read again from its checkpoint. StopError where
-        there is no table yet; RetryError as the log client's."""
-        for tries_left in reversed(range(TRIES_MAX)):
+        """Read the records appended since the last call. If some have been deleted, restore from the checkpoints again.
+
+        Raise StopError if there is no shard table yet, and RetryError if the log is unavailable.
+        """
+        for attempts_left in reversed(range(TRIES_MAX)):
             try:
                 self._look()
             except LogChangedError as error:
                 self.dedups.clear()
-                if not tries_left:
+                if not attempts_left:
                     raise RetryError(f"{error}; it changes faster than it can be read, try again") from None
             else:
                 return
@@ -74,39 +77,41 @@ class Observed:
     def _read_on(self, partition: int) -> None:
         dedup = self.dedups.get(partition)
         if dedup is None:
-            found = restore(self._client, partition, self.tables[0])
-            self.dedups[partition], self._last_crcs[partition] = found.dedup, found.last_crc
+            restored = restore(self._client, partition, self.tables[0])
+            self.dedups[partition], self._last_crcs[partition] = restored.dedup, restored.last_crc
             return
         for record in read_on(self._client, partition, dedup.next_offset, self._last_crcs[partition], END):
             header, body = header_of(record.value)
-            marker = header is not None and not header.device
-            dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if marker else b"")
+            is_marker = header is not None and not header.device
+            dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if is_marker else b"")
             self._last_crcs[partition] = record.crc32
 
     @property
     def table(self) -> Table:
-        """The current table."""
+        """The current shard table."""
         return self.tables[-1]
 
     def pending(self) -> list[int]:
-        """Shards that are not where the current table wants them."""
+        """Return the shards that are not yet in the partition that the current table assigns them to."""
         return [
             shard
             for shard in range(limits.SHARDS)
             if next_due(shard, handovers(self.tables, shard), self.dedups) is not None
         ]
 
-    def finish(self, producer: Producer, told: Callable[[int], None]) -> None:
-        """Move every shard that is pending. `told` gets how many are left, each round. StopError: one is too large
-        to be moved."""
+    def finish(self, producer: Producer, on_progress: Callable[[int], None]) -> None:
+        """Move every pending shard, calling `on_progress` with the number that remain before each round.
+
+        Raise StopError if a shard's state is too large to be moved.
+        """
         while pending := self.pending():
-            told(len(pending))
+            on_progress(len(pending))
             moves = Moves()
             moves.follow(self.tables)
-            for due in moves.due(self.dedups, lambda _: True):
-                if not due.message:
-                    raise StopError(too_large(due))
+            for marker in moves.due(self.dedups, lambda _: True):
+                if not marker.message:
+                    raise StopError(too_large(marker))
                 crash_point("shards.finish.before")
-                producer.append_now(LOG_BATCHES, due.partition, None, due.message)
+                producer.append_now(LOG_BATCHES, marker.partition, None, marker.message)
                 crash_point("shards.finish.after")
             self.look()

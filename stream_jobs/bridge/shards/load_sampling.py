@@ -1,10 +1,10 @@
-"""How much each shard writes, sampled from the log itself: the sizes of each partition's last records.
+"""Estimate each shard's write rate from the sizes of the most recent records in each partition.
 
-A rate is what a shard has in the sample, over the time from the first sampled record of its partition to the newest
-record of all. What a bridge put aside has no device and counts for no shard.
+A shard's rate is its bytes in the sample, divided by the time from its partition's first sampled record to the newest
+record of any partition. Dead letters have no device and count towards no shard. The estimate takes effect only through
+a numbered shard table.
 
-**Delivery**: a hint, which enters decisions only as a numbered table. **Bounds**: SAMPLE_RECORDS records of each
-partition, read one at a time.
+Limits: SAMPLE_RECORDS records per partition are read, one at a time.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _SPAN_MIN_MS = 1000
 
 
 class Readable(Protocol):
-    """What sampling needs of `kafka_client.LogClient`."""
+    """The methods of `kafka_client.LogClient` that sampling uses."""
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]: ...
 
@@ -34,7 +34,7 @@ class Readable(Protocol):
 
 
 class Sample(NamedTuple):
-    """Of one partition: bytes a shard, and append times of the first and the last record, in ms."""
+    """The bytes per shard in one partition's sample, and the append times of its first and last record."""
 
     shard_bytes: dict[int, int]
     first_ms: int
@@ -42,9 +42,9 @@ class Sample(NamedTuple):
 
 
 def sampled(log: Readable, partition: int) -> Sample | None:
-    """The partition's last records; None where it has none. Raises what the log client raises."""
+    """Sample the partition's most recent records, or return None if it is empty. Raise the log client's errors."""
     start, end = log.offsets(LOG_BATCHES, partition)
-    counted: Counter[int] = Counter()
+    shard_bytes: Counter[int] = Counter()
     times: list[int] = []
     for record in log.read(LOG_BATCHES, partition, max(start, end - SAMPLE_RECORDS), end):
         times.append(record.append_time_ms)
@@ -53,16 +53,16 @@ def sampled(log: Readable, partition: int) -> Sample | None:
         except DecodeError:
             continue
         if header.device:
-            counted[shard_of(header.device)] += len(record.value)
-    return Sample(dict(counted), min(times), max(times)) if times else None
+            shard_bytes[shard_of(header.device)] += len(record.value)
+    return Sample(dict(shard_bytes), min(times), max(times)) if times else None
 
 
 def rates(samples: list[Sample]) -> dict[int, float]:
-    """Bytes a second of each shard that has any."""
+    """Return the bytes per second of each shard that occurs in the samples."""
     newest_ms = max((sample.last_ms for sample in samples), default=0)
-    found: dict[int, float] = {}
+    shard_rates: dict[int, float] = {}
     for sample in samples:
         span_s = max(_SPAN_MIN_MS, newest_ms - sample.first_ms) / 1000
         for shard, size in sample.shard_bytes.items():
-            found[shard] = found.get(shard, 0.0) + size / span_s
-    return found
+            shard_rates[shard] = shard_rates.get(shard, 0.0) + size / span_s
+    return shard_rates

@@ -1,10 +1,13 @@
-"""Which shards to move where, so that partitions carry their part: few moves, the heaviest partition first.
+"""Plan a small number of shard moves that balance the load across partitions.
 
-A partition's part is its weight among all weights. While the heaviest partition has more than `ratio_max` times its
-part, the shard goes that brings it nearest to its part without making the receiver, the lightest, the heaviest.
+A partition's fair share of the load is proportional to its weight. While the most loaded partition has more than
+`ratio_max` times its share, one of its shards moves to the least loaded partition. The shard chosen is the one that
+brings the source closest to its share without making the destination the most loaded.
 
-**Delivery**: the same loads give the same plan. **Bounds**: at most as many moves as shards; one shard that is heavier
-than a partition's part cannot be split, so a plan may end above `ratio_max`, and says so.
+Guarantees: the same loads always give the same plan.
+
+Limits: there are at most as many moves as shards. A shard cannot be split, so a plan may end above `ratio_max` if a
+single shard exceeds a partition's share. `ratio_after` shows that.
 """
 
 from __future__ import annotations
@@ -17,12 +20,12 @@ from edgewater.errors import RejectError
 __all__ = ["RATIO_MAX", "Plan", "balanced", "check_weights", "ratio"]
 
 RATIO_MAX = 1.1
-"""The heaviest partition's load over its part, which a plan aims to stay below."""
+"""The default target for the imbalance, which is the highest ratio of a partition's load to its fair share."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """`partitions[shard]` as they shall be; the heaviest partition's load over its part, now and then."""
+    """The planned partition of each shard (`partitions[shard]`), and the imbalance before and after the moves."""
 
     partitions: tuple[int, ...]
     ratio_before: float
@@ -30,7 +33,7 @@ class Plan:
 
 
 def check_weights(weights: Sequence[float]) -> None:
-    """RejectError for weights that share nothing out."""
+    """Raise RejectError unless every weight is between 0 and 1000 and at least one is positive."""
     if not weights or any(not 0 <= weight <= 1000 for weight in weights) or not sum(weights):
         raise RejectError(f"partition weights are {list(weights)}; each is 0 to 1000, and at least one above 0")
 
@@ -47,55 +50,66 @@ def _parts(total: float, weights: Sequence[float]) -> list[float]:
 
 
 def ratio(partitions: Sequence[int], loads: Mapping[int, float], weights: Sequence[float]) -> float:
-    """The largest load over its part among partitions; 1.0 where nothing has a load. A partition of weight 0 that has
-    any counts as having twice the whole load."""
+    """Return the highest ratio of a partition's load to its fair share, or 1.0 if there is no load.
+
+    If a partition with weight 0 has any load, its ratio is taken to be twice the total load.
+    """
     check_weights(weights)
     total = sum(loads.values())
     if not total:
         return 1.0
     sums = _sums(partitions, loads, len(weights))
-    return max(_over(load, part, total) for load, part in zip(sums, _parts(total, weights), strict=True))
+    return max(_over(load, share, total) for load, share in zip(sums, _parts(total, weights), strict=True))
 
 
-def _over(load: float, part: float, total: float) -> float:
-    return load / part if part else (2.0 * total if load else 0.0)
+def _over(load: float, share: float, total: float) -> float:
+    return load / share if share else (2.0 * total if load else 0.0)
 
 
 def balanced(
     partitions: Sequence[int], loads: Mapping[int, float], weights: Sequence[float], ratio_max: float = RATIO_MAX
 ) -> Plan:
-    """A plan for shards with these loads (any unit) on `len(weights)` partitions.
+    """Plan how to spread shards with these loads (in any unit) over `len(weights)` partitions.
 
-    RejectError for weights that share nothing out, or a bound below 1.
+    Raise RejectError if the weights are invalid or `ratio_max` is below 1.
     """
     check_weights(weights)
     if not ratio_max >= 1:
         raise RejectError(f"a bound of {ratio_max:g} cannot be met; 1 is an even load")
-    now = list(partitions)
+    planned = list(partitions)
     total = sum(loads.values())
-    parts = _parts(total, weights)
-    before = ratio(now, loads, weights)
-    for _ in range(len(now)):
-        sums = _sums(now, loads, len(weights))
-        overs = [_over(load, part, total) for load, part in zip(sums, parts, strict=True)]
-        heavy = max(range(len(sums)), key=lambda p: overs[p])
-        if overs[heavy] <= ratio_max:
+    shares = _parts(total, weights)
+    ratio_before = ratio(planned, loads, weights)
+    for _ in range(len(planned)):
+        partition_loads = _sums(planned, loads, len(weights))
+        ratios = [_over(load, share, total) for load, share in zip(partition_loads, shares, strict=True)]
+        heavy = max(range(len(partition_loads)), key=lambda partition: ratios[partition])
+        if ratios[heavy] <= ratio_max:
             break
-        light = min((p for p in range(len(sums)) if weights[p]), key=lambda p: sums[p] / parts[p] if parts[p] else 0.0)
-        shard = _chosen(now, loads, heavy, sums[heavy] - parts[heavy], parts[light] * overs[heavy] - sums[light])
+        light = min(
+            (partition for partition in range(len(partition_loads)) if weights[partition]),
+            key=lambda partition: partition_loads[partition] / shares[partition] if shares[partition] else 0.0,
+        )
+        shard = _chosen(
+            planned,
+            loads,
+            heavy,
+            partition_loads[heavy] - shares[heavy],
+            shares[light] * ratios[heavy] - partition_loads[light],
+        )
         if shard is None:
             break
-        now[shard] = light
-    return Plan(tuple(now), before, ratio(now, loads, weights))
+        planned[shard] = light
+    return Plan(tuple(planned), ratio_before, ratio(planned, loads, weights))
 
 
 def _chosen(
-    partitions: Sequence[int], loads: Mapping[int, float], heavy: int, surplus: float, room: float
+    partitions: Sequence[int], loads: Mapping[int, float], heavy: int, surplus: float, capacity: float
 ) -> int | None:
-    """The shard of `heavy` whose load is nearest to what is too much there and below what the receiver may take."""
-    fitting = [
+    """Return the shard of partition `heavy` whose load is closest to `surplus` and below `capacity`, or None."""
+    candidates = [
         (abs(load - surplus), shard)
         for shard, partition in enumerate(partitions)
-        if partition == heavy and 0 < (load := loads.get(shard, 0.0)) < room
+        if partition == heavy and 0 < (load := loads.get(shard, 0.0)) < capacity
     ]
-    return min(fitting)[1] if fitting else None
+    return min(candidates)[1] if candidates else None

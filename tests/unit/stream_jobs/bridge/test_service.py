@@ -551,7 +551,7 @@ def test_a_topic_made_anew_while_running_is_noticed(world: World) -> None:
         _land(world)
     tally = _bridge(world)._tally
     assert tally.reloads == 1
-    assert "made anew" in tally.alarms[0][1]
+    assert "was recreated" in tally.alarms[0][1]
     part = _bridge(world)._bridge_log.bridge(0)
     assert part is not None
     assert part.dedup.next_offset == 0

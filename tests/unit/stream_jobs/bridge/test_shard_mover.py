@@ -88,7 +88,7 @@ def test_a_bridge_that_knows_lost_tables_writes_them_again(left: int) -> None:
     del client.records[left:]
     mover.follow(client, None)  # type: ignore[arg-type]
     assert client.all_tables() == tables == mover.moves.tables
-    assert [f"lacks tables {left + 1} to 3" in text and "as this bridge knows them" in text for text in told] == [True]
+    assert [f"lacks tables {left + 1} to 3" in text and "from this bridge's memory" in text for text in told] == [True]
     mover.follow(client, None)  # type: ignore[arg-type]
     assert len(told) == 1
 
@@ -119,7 +119,7 @@ def test_tables_are_derived_from_markers_by_a_bridge_that_never_saw_them() -> No
     assert _places(found, dedups) == list(tables[-1].partitions)
     assert mover.moves.due(dedups, lambda _: True) == []
     assert len(told) == 1
-    assert "as markers in the partitions tell" in told[0]
+    assert "from the markers in the partitions" in told[0]
     mover.fix(dedups, client, None)  # type: ignore[arg-type]
     assert (len(told), len(client.records)) == (1, 4)
 

@@ -161,4 +161,4 @@ def test_a_shard_that_grew_before_a_late_out_stops_nobody(monkeypatch: pytest.Mo
     came = next_due(SHARD, path, dedups)
     assert came is not None
     assert (came.kind, came.message) == (Kind.IN, b"")
-    assert "does not come to partition 1" in too_large(came)
+    assert "cannot move to partition 1" in too_large(came)

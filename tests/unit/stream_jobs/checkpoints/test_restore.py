@@ -105,7 +105,8 @@ def test_a_rewound_log_that_has_grown_again_is_told_by_the_last_record() -> None
     assert found.dedup.to_bytes() == _dedup(log, 6).to_bytes()
     assert (found.dedup.acknowledged("a", EPOCH), found.records_read) == (3, 4)
     assert found.alarms == (
-        "edgewater.batches/0 was rewound: it has another record at 4, a checkpoint is at 5; deduplicating what it has",
+        "edgewater.batches/0 was rewound: it has another record at 4, a checkpoint is at 5; "
+        "rebuilding the deduplication state from its records",
     )
     assert found.replace
 
@@ -158,7 +159,7 @@ def test_a_topic_made_anew_is_reported_and_folded_as_it_is() -> None:
     found = restore(ModelClient(log), 0, TABLE)
     assert found.dedup.next_offset == 5
     assert found.records_read == 5
-    assert "made anew" in found.alarms[0]
+    assert "was recreated" in found.alarms[0]
     assert found.replace
 
 
@@ -177,7 +178,7 @@ def test_a_checkpoint_of_another_place_stops_the_bridge() -> None:
     log = _log(1)
     dedup = PartitionDedup(3, first_table(4).partitions)
     log.append(LOG_CHECKPOINTS, None, encode_checkpoint("topic-1", dedup, None))
-    with pytest.raises(StopError, match="another place"):
+    with pytest.raises(StopError, match="different partition or offset"):
         restore(ModelClient(log), 0, TABLE)
 
 
