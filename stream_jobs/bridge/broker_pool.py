@@ -108,7 +108,7 @@ class Brokers:
         return not connection.connected or connection.publish(topic, payload)
 
     def publish_to_all(self, topic: str, payload: bytes) -> bool:
-        """Publish through every broker, to reach a device whose broker is unknown. Return False if any queue is full."""
+        """Publish through every broker, for a device whose broker is unknown. Return False if any queue is full."""
         accepted = [self.publish(source, topic, payload) for source in range(len(self._connections))]
         return all(accepted)
 

@@ -299,14 +299,14 @@ class BridgeLog:
         self._dedups.pop(reader.number, None)
 
     def read_to_end(self, partition: int) -> bool:
-        """Read the records that other writers have appended to the partition. Return False if that is not possible now."""
+        """Read the records that other writers have appended to the partition, and return whether that succeeded."""
         reader = self._partitions[partition]
         return reader.bridge is not None and self._went_through(reader, lambda: reader.read_back(END))
 
     # Checkpoints
 
     def checkpoint(self, now_s: float, *, all_changed: bool = False) -> None:
-        """Write the checkpoints that are due. With `all_changed`, write one for every partition that has new records."""
+        """Write the checkpoints that are due. With `all_changed`, every partition with new records is due."""
         for reader, checkpoints in zip(self._partitions, self._checkpoints, strict=True):
             if self.ready and checkpoints.due(now_s, all_changed=all_changed) and self._keeps(reader.number):
                 self._went_through(reader, partial(self._write_checkpoint, reader, checkpoints, now_s))

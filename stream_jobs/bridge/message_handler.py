@@ -155,8 +155,8 @@ class Receiving:
         self._tally.crossed += 1
         if self._senders.tell(device, self._clock.monotonic_s()):
             self._tally.alarm(
-                f"device {device} sent a message of {claimed_device}; it was rejected as a dead letter. Check {device}: its "
-                "settings name another device, or someone else has its certificate"
+                f"device {device} sent a message of {claimed_device}; it was rejected as a dead letter. "
+                f"Check {device}: its settings name another device, or someone else has its certificate"
             )
 
     def _dead_letter(self, topic: str, payload: bytes, reason: str) -> None:

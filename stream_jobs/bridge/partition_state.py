@@ -212,7 +212,10 @@ class PartitionBridge:
             self._dedup(offset, append_time_ms, None)
 
     def fail(self, ticket: Ticket) -> None:
-        """Record that an append failed or has an unknown outcome. Later messages do not count until the device resends."""
+        """Record that an append failed or has an unknown outcome.
+
+        Messages sent after it do not count until the device resends it.
+        """
         self._release(ticket, counted=False)
 
     def _dedup(self, offset: int, append_time_ms: int, header: Header | None, body: bytes = b"") -> Verdict:

@@ -124,7 +124,7 @@ class Serving:
                 self._member.start()
 
     def follow(self) -> tuple[frozenset[int], frozenset[int]]:
-        """Return the shards (gained, lost) since the last call. Raise StopError if another bridge uses the same name."""
+        """Return the shards (gained, lost) since the last call. Raise StopError if another bridge has this name."""
         shards = self._fixed
         if self._member is not None:
             if self._member.failure is not None:

@@ -120,12 +120,13 @@ def too_large(marker: Due) -> str:
     """Return the error message for a marker that is too large to be written."""
     if marker.kind is Kind.OUT:
         return (
-            f"shard {marker.shard} stays in partition {marker.partition}: moving it needs a marker of {marker.in_bytes} bytes, "
-            f"at most {MARKER_BYTES_MAX} are allowed; move it back, and spread devices over more names"
+            f"shard {marker.shard} stays in partition {marker.partition}: moving it needs a marker of "
+            f"{marker.in_bytes} bytes, at most {MARKER_BYTES_MAX} are allowed; move it back, and "
+            "spread devices over more names"
         )
     return (
-        f"shard {marker.shard} cannot move to partition {marker.partition}: its state grew to {marker.in_bytes} bytes before "
-        f"the old one released it, and a record has at most {limits.LOG_RECORD_BYTES_MAX}; "
+        f"shard {marker.shard} cannot move to partition {marker.partition}: its state grew to {marker.in_bytes} "
+        f"bytes before the old one released it, and a record has at most {limits.LOG_RECORD_BYTES_MAX}; "
         "its devices keep their rows"
     )
 

@@ -119,7 +119,8 @@ def restore(log: LogReader, partition: int, table: Table) -> Restored:
     if of_old_topic:
         alerts.append(
             f"{LOG_BATCHES} was recreated: the checkpoints of partition {partition} belong to topic id "
-            f"{of_old_topic[-1].topic_id}, but its id is now {topic_id}; rebuilding the deduplication state from its records"
+            f"{of_old_topic[-1].topic_id}, but its id is now {topic_id}; "
+            "rebuilding the deduplication state from its records"
         )
     if stale:
         offset = max(stored.checkpoint.offset for stored in stale)

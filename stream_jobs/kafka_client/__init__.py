@@ -1,13 +1,14 @@
-"""The log as Edgewater uses it: topics with their settings, shard tables, appends, ranges of records.
+"""Edgewater's client for the message log: topic setup, shard tables, appends and reads.
 
-The only package that imports kafka-python's clients. It speaks to `bootstrap_servers` and works the same on the
-embedded log and on Apache Kafka. Errors are named after what the caller must do: RetryError (the log cannot be
-reached now), StopError (a person has to act), LogChangedError (what is held in memory does not fit the log any more).
+This is the only package that imports kafka-python's clients. It works the same with the embedded log and with Apache
+Kafka. Errors are named after what the caller must do: RetryError if the log is temporarily unavailable, StopError if an
+operator has to intervene, and LogChangedError if the state in memory no longer matches the log.
 
-**Delivery**: appends are idempotent and acknowledged by all in-sync replicas (acks=all); an append that fails may
-still be in the log, or appear there later: the dedup state makes it harmless. Offsets asked for here are synced ones.
-**Bounds**: every call ends within its timeout; a record has at most LOG_RECORD_BYTES_MAX bytes, a checkpoint
-CHECKPOINT_BYTES_MAX; the caller bounds what is in flight, since kafka-python does not.
+Guarantees: appends are idempotent and acknowledged by all in-sync replicas (acks=all). A failed append may still be in
+the log or appear there later, which deduplication makes harmless. The offsets returned here cover only durable records.
+
+Limits: every call has a timeout. A record has at most LOG_RECORD_BYTES_MAX bytes, and a checkpoint
+CHECKPOINT_BYTES_MAX. The caller must limit the appends in flight, because kafka-python does not.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""What each service may do in the log, and nothing else: Kafka's access list, by the common names of certificates.
+"""The Kafka ACLs that give each service only the access that it needs. Principals are certificate common names.
 
-Kafka's operations are coarser than needed in two places. Whoever may delete a topic's records may delete the topic, so
-the starter's nodes refuse that to everybody (`delete.topic.enable=false`). And a worker may see all groups: it deletes
-records that every group has had, and is told nothing of groups that it may not see.
+Kafka's operations are too coarse in two places. Permission to delete records also allows deleting the topic, so the
+nodes that Edgewater starts forbid that for everyone (`delete.topic.enable=false`). And a worker may describe all
+groups, because it deletes only records that every group has consumed, and Kafka hides the groups that it may not
+describe.
 
-**Delivery**: repeatable; what people have added stays, also a refusal. **Bounds**: some fifty entries, one request.
+Granting is idempotent and leaves ACLs that users have added in place, including denials. All entries, about fifty, are
+sent in one request.
 """
 
 from __future__ import annotations
@@ -32,14 +34,16 @@ from .topic_checks import READER, WRITER
 __all__ = ["BRIDGES", "SUPER_USERS", "Right", "grant", "rights"]
 
 SUPER_USERS = ("service:log", "service:operator")
-"""The nodes, and people."""
+"""The principals of the Kafka nodes and of operators."""
 BRIDGES = "edgewater-bridges"
-"""The group in which bridges share the shards."""
+"""The consumer group in which bridges divide the shards among themselves."""
 
 
 class Right(NamedTuple):
-    """`service` may (or, without `allowed`, may not) do `operation` with the `kind` (TOPIC or GROUP) called `name`;
-    `prefix`: with all whose names begin so."""
+    """Allows `service` an `operation` on the TOPIC or GROUP (`kind`) called `name`, or denies it if not `allowed`.
+
+    With `prefix`, the rule applies to all names that start with `name`.
+    """
 
     service: str
     operation: str
@@ -56,49 +60,52 @@ def _topics(service: str, needed: Mapping[str, tuple[str, ...]]) -> Iterator[Rig
 
 
 def rights() -> list[Right]:
-    """All of them."""
-    found: list[Right] = []
+    """Return the ACL rules of all services."""
+    rules: list[Right] = []
     for service in ("service:bridge", "service:mapping"):
-        found += _topics(service, WRITER)
-        # Whoever comes first makes the topics, and gives the checkpoints as many partitions as the batches have.
-        found += _topics(service, dict.fromkeys(WRITER, ("Create",)) | {LOG_CHECKPOINTS: ("Create", "Alter")})
-    found.append(Right("service:bridge", "Read", "GROUP", BRIDGES))
-    found.append(Right("service:mapping", "Read", "GROUP", "edgewater-mapping-", prefix=True))
-    found += _topics("service:worker", READER)
-    # To trim: what every job and group has had, and the bridges' checkpoints cover.
-    found += _topics("service:worker", {LOG_BATCHES: ("Delete",), LOG_CHECKPOINTS: ("Describe", "Read")})
-    found += [
+        rules += _topics(service, WRITER)
+        # The first service to start creates the topics, and adds checkpoint partitions to match the batch partitions.
+        rules += _topics(service, dict.fromkeys(WRITER, ("Create",)) | {LOG_CHECKPOINTS: ("Create", "Alter")})
+    rules.append(Right("service:bridge", "Read", "GROUP", BRIDGES))
+    rules.append(Right("service:mapping", "Read", "GROUP", "edgewater-mapping-", prefix=True))
+    rules += _topics("service:worker", READER)
+    # A worker deletes the records that every job and group has consumed and that the bridges' checkpoints cover.
+    rules += _topics("service:worker", {LOG_BATCHES: ("Delete",), LOG_CHECKPOINTS: ("Describe", "Read")})
+    rules += [
         Right("service:worker", "Describe", "GROUP", "*"),
         Right("service:worker", "Read", "GROUP", "edgewater-", prefix=True),
         Right("service:worker", "Read", "GROUP", BRIDGES, allowed=False),
     ]
-    assert {right.name for right in found if right.kind == "TOPIC"} == {
+    assert {rule.name for rule in rules if rule.kind == "TOPIC"} == {
         LOG_BATCHES,
         LOG_CHECKPOINTS,
         LOG_SHARDS,
         LOG_TABLES,
     }
-    return found
+    return rules
 
 
 def grant(bootstrap_servers: str, identity: str) -> None:
-    """Enter `rights()`; `identity` is one of SUPER_USERS. RetryError, StopError: as the log's."""
+    """Create the ACLs of all services. `identity` must belong to one of SUPER_USERS.
+
+    Raise RetryError if the log is unavailable, and StopError if it rejects the request.
+    """
     admin = connected(KafkaAdminClient, identity=identity, bootstrap_servers=bootstrap_servers)
-    with contextlib.closing(admin), mapped("entering the services' rights"):
-        failed = admin.create_acls([_entry(right) for right in rights()])["failed"]
+    with contextlib.closing(admin), mapped("creating the services' ACLs"):
+        failed = admin.create_acls([_entry(rule) for rule in rights()])["failed"]
     if failed:
-        raise StopError(f"the services' rights could not be entered: {failed[0].__name__}; see the nodes' logs")
+        raise StopError(f"the services' ACLs could not be created: {failed[0].__name__}; see the nodes' logs")
 
 
-def _entry(right: Right) -> ACL:
+def _entry(rule: Right) -> ACL:
     patterns, permissions = ACLResourcePatternType, ACLPermissionType
-    operation = {"DescribeConfigs": "DESCRIBE_CONFIGS"}.get(right.operation, right.operation.upper())
+    operation = {"DescribeConfigs": "DESCRIBE_CONFIGS"}.get(rule.operation, rule.operation.upper())
     return ACL(
-        principal=f"User:{right.service}",
+        principal=f"User:{rule.service}",
         host="*",
         operation=ACLOperation[operation],
-        permission_type=permissions.ALLOW if right.allowed else permissions.DENY,
+        permission_type=permissions.ALLOW if rule.allowed else permissions.DENY,
         resource_pattern=ResourcePattern(
-            ResourceType[right.kind], right.name, patterns.PREFIXED if right.prefix else patterns.LITERAL
+            ResourceType[rule.kind], rule.name, patterns.PREFIXED if rule.prefix else patterns.LITERAL
         ),
     )

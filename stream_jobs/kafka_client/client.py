@@ -1,6 +1,6 @@
-"""Topics, shard tables, offsets and ranges of records.
+"""A client for the message log's topics, shard tables, offsets and records.
 
-**Delivery**: offsets asked for here are those of durable records. **Bounds**: every call ends within its timeout.
+The offsets that it returns cover only durable records. Every call has a timeout.
 """
 
 from __future__ import annotations
@@ -39,8 +39,6 @@ _TABLES_MAX = 10_000
 
 
 class LogRecord(NamedTuple):
-    """One record as it is in the log."""
-
     offset: int
     append_time_ms: int
     key: bytes | None
@@ -48,22 +46,22 @@ class LogRecord(NamedTuple):
 
     @property
     def crc32(self) -> int:
-        """What a lake offset keeps of the last record consumed; see `record_crc32`."""
+        """The checksum that a consumer position stores for the last consumed record; see `record_crc32()`."""
         return record_crc32(self.append_time_ms, self.value)
 
 
 def record_crc32(append_time_ms: int, value: bytes) -> int:
-    """CRC-32 of the value and then the append time (8 bytes, little-endian).
+    """Return the CRC-32 of the value followed by the append time (8 bytes, little-endian).
 
-    The time is needed: a message's header ends with its own CRC-32, so that the checksum of the value alone is the same
-    for all messages with the same body and length, whatever their seqs; a marker and a gap record have no body at all.
-    And a device sends the same batch again.
+    The value alone would not identify a record. A message's header ends with its own CRC-32, so all messages with the
+    same body and length have the same checksum, whatever their seqs. Markers and gap records have no body at all. And a
+    device may send the same batch twice.
     """
     return stamped_crc32(append_time_ms, zlib.crc32(value))
 
 
 def stamped_crc32(append_time_ms: int, value_crc32: int) -> int:
-    """`record_crc32` of a value of which only the checksum is left."""
+    """Compute `record_crc32()` from the checksum of the value, when the value itself is no longer available."""
     return zlib.crc32(append_time_ms.to_bytes(8, "little", signed=True), value_crc32)
 
 
@@ -74,12 +72,12 @@ def ensure_topics(bootstrap_servers: str, partitions: int) -> None:
 
 
 class LogClient:
-    """Topics, tables, offsets and reading. For one thread."""
+    """Manages topics and shard tables, and reads offsets and records. Not thread-safe."""
 
     def __init__(
         self, bootstrap_servers: str, *, client_id: str = "edgewater", timeout_s: float = 10.0, identity: str = ""
     ) -> None:
-        """Connects, with TLS where `identity` names a folder; RetryError when no server answers within 5 s."""
+        """Connect, using TLS if `identity` names a folder. Raise RetryError if no server responds within 5 s."""
         self._bootstrap_servers = bootstrap_servers
         self._identity = identity
         self._client_id = client_id
@@ -87,7 +85,7 @@ class LogClient:
         self._consumer: Any = None
         self._read_at: tuple[TopicPartition, int] | None = None
         self.connections = 0
-        """How many connections it has begun; as long as it does not grow, the log's nodes were not started again."""
+        """The number of connections opened so far. While it stays the same, no node of the log has restarted."""
         self._admin = connected(
             KafkaAdminClient,
             self._begun,
@@ -102,7 +100,6 @@ class LogClient:
         self.connections += 1
 
     def close(self) -> None:
-        """Close the connections."""
         with contextlib.suppress(kafka_errors.KafkaError, OSError):
             self._admin.close()
         if self._consumer is not None:
@@ -112,37 +109,44 @@ class LogClient:
     # Topics and tables
 
     def ensure_topics(self, partitions: int) -> None:
-        """Create what is missing, with `partitions` where it is new. StopError where an existing topic has unsafe
-        settings or too few replicas, or a right is missing."""
+        """Create the missing topics with `partitions` partitions, and check the existing ones.
+
+        Raise StopError if a topic has unsafe settings or too few replicas, or if a permission is missing.
+        """
         topic_setup.ensure(self._admin, partitions, self._timeout_s)
 
     def check_topics(self) -> None:
-        """Check the topics that a worker reads. RetryError where one is missing; StopError where its settings or
-        replicas are unsafe or a right is missing."""
+        """Check the topics that a worker reads.
+
+        Raise RetryError if one is missing, and StopError if its settings or replicas are unsafe or a permission is
+        missing.
+        """
         topic_setup.check(self._admin)
 
     def partition_count(self, topic: str) -> int:
-        """How many partitions the topic has."""
         return topic_setup.partition_count(self._admin, topic)
 
     def topic_id(self, topic: str) -> str:
-        """The id the log gave the topic when it was created, as hexadecimal digits: a recreated topic has another."""
+        """Return the topic's id in hexadecimal. A recreated topic has a different id."""
         return topic_setup.topic_id(self._admin, topic)
 
     def tables(self) -> tuple[Table, Table] | None:
-        """(table 1, the current table), or None before the first."""
-        found = self.all_tables()
-        return (found[0], found[-1]) if found else None
+        """Return (shard table 1, the current shard table), or None if there is none yet."""
+        tables = self.all_tables()
+        return (tables[0], tables[-1]) if tables else None
 
     def all_tables(self) -> list[Table]:
-        """Every table that counts, in order."""
+        """Return all valid shard tables in order."""
         start, end = self.offsets(LOG_TABLES, 0)
         if end - start > _TABLES_MAX:
-            raise StopError(f"log topic {LOG_TABLES} has {end - start} records, more than {_TABLES_MAX}; is it ours?")
+            raise StopError(
+                f"log topic {LOG_TABLES} has {end - start} records, more than {_TABLES_MAX}; "
+                "does another application write to it?"
+            )
         return counting(record.value for record in self.read(LOG_TABLES, 0, start, end))
 
     def write_table(self, table: Table, producer: Producer) -> bool:
-        """Append a table; whether it counts: somebody else may have written that number first."""
+        """Append a shard table. Return False if another process wrote a different table with that number first."""
         crash_point("shards.table.before")
         producer.append_now(LOG_TABLES, 0, None, encode_table(table))
         crash_point("shards.table.after")
@@ -152,26 +156,30 @@ class LogClient:
         return tables[table.number - 1] == table
 
     def add_partitions(self, count: int) -> None:
-        """Give the topics of batches and checkpoints `count` partitions each; nothing where they have as many."""
+        """Grow the batch and checkpoint topics to `count` partitions each, unless they already have that many."""
         topic_setup.add_partitions(self._admin, count, self._timeout_s)
 
     def ensure_tables(self, partitions: int, producer: Producer) -> tuple[Table, Table]:
-        """(table 1, the current table); whoever comes first writes table 1 over `partitions`, and everybody reads back
-        which one counts."""
-        found = self.tables()
-        if found is None:
+        """Return (shard table 1, the current shard table), first writing table 1 for `partitions` if there is none.
+
+        Several processes may write it at once. The first one wins, so the result is always read back from the log.
+        """
+        tables = self.tables()
+        if tables is None:
             crash_point("shards.first_table.before")
             producer.append_now(LOG_TABLES, 0, None, encode_table(first_table(partitions)))
             crash_point("shards.first_table.after")
-            found = self.tables()
-            if found is None:
+            tables = self.tables()
+            if tables is None:
                 raise RetryError("the shard table just written is not in the log yet; reading it again")
-        return found
+        return tables
 
     # Groups
 
     def unowned_partitions(self, group: str, topic: str) -> set[int]:
-        """Partitions of `topic` that no member of `group` has; empty while the group is not settled."""
+        """Return the partitions of `topic` that are assigned to no member of `group`, or none unless the group is
+        stable.
+        """
         with mapped(f"asking about group {group}"):
             described: dict[str, Any] = self._admin.describe_groups([group])[group]
         if described.get("group_state") != "Stable":
@@ -187,43 +195,47 @@ class LogClient:
         return set(range(self.partition_count(topic))) - owned
 
     def committed_offsets(self, topic: str) -> dict[str, dict[int, int]]:
-        """Group -> partition -> offset, of the groups that have committed offsets of `topic`."""
+        """Return the committed offsets of `topic`, by group and partition."""
         with mapped("asking for the groups' offsets"):
             names = sorted(group["group_id"] for group in self._admin.list_groups())
-            found: dict[str, dict[int, int]] = {}
+            offsets: dict[str, dict[int, int]] = {}
             for name in names:
                 for key, committed in self._admin.list_group_offsets([name])[name].items():
                     if key.topic == topic and committed.offset >= 0:
-                        found.setdefault(name, {})[key.partition] = committed.offset
-        return found
+                        offsets.setdefault(name, {})[key.partition] = committed.offset
+        return offsets
 
     # Records
 
     def offset_at(self, topic: str, partition: int, time_ms: int) -> int:
-        """The offset of the first durable record appended at `time_ms` (Unix, ms) or later; the end when there is
-        none."""
-        found = self._offset(topic, partition, OffsetTimestamp(time_ms))
-        return self.end(topic, partition) if found < 0 else found
+        """Return the offset of the first durable record appended at or after `time_ms` (Unix time), or else the end
+        offset.
+        """
+        offset = self._offset(topic, partition, OffsetTimestamp(time_ms))
+        return self.end(topic, partition) if offset < 0 else offset
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]:
-        """(offset of the first record kept, offset after the last durable one)."""
+        """Return (the offset of the first retained record, the offset after the last durable record)."""
         return self._offset(topic, partition, OffsetSpec.EARLIEST), self.end(topic, partition)
 
     def end(self, topic: str, partition: int) -> int:
-        """The offset after the last durable record."""
+        """Return the offset after the last durable record."""
         return self._offset(topic, partition, OffsetSpec.LATEST)
 
-    def _offset(self, topic: str, partition: int, which: Any) -> int:
+    def _offset(self, topic: str, partition: int, spec: Any) -> int:
         key = TopicPartition(topic, partition)
         timeout_ms = round(self._timeout_s * 1000)
         with mapped(f"asking for the offsets of {topic}/{partition}"):
-            return int(self._admin.list_partition_offsets({key: which}, timeout_ms=timeout_ms)[key].offset)
+            return int(self._admin.list_partition_offsets({key: spec}, timeout_ms=timeout_ms)[key].offset)
 
     def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]:
-        """The records from `start` up to, not including, `end`, in order; all of them must be durable.
+        """Yield the records from `start` up to, but excluding, `end`. All of them must be durable.
 
-        LogChangedError when some are deleted already or the log ends before `end`; RetryError when none comes in time.
         Exhaust or close the iterator before reading anything else.
+
+        Raises:
+            LogChangedError: Some of the records are deleted, or the log ends before `end`.
+            RetryError: No record arrived within the timeout.
         """
         key = TopicPartition(topic, partition)
         position = start
@@ -232,21 +244,22 @@ class LogClient:
             try:
                 with mapped(f"reading {topic}/{partition} from {position}"):
                     consumer = self._positioned(key, position)
-                    found = consumer.poll(timeout_ms=_POLL_MS, max_records=1000).get(key, [])
-                    after = consumer.position(key, timeout_ms=1000)
+                    records = consumer.poll(timeout_ms=_POLL_MS, max_records=1000).get(key, [])
+                    next_position = consumer.position(key, timeout_ms=1000)
             except RetryError as error:
                 self._read_at = None
                 if isinstance(error.__cause__, kafka_errors.OffsetOutOfRangeError):
                     self._raise_changed(key, position, end)
                 raise
-            if found and found[0].offset > position:
+            if records and records[0].offset > position:
                 self._raise_changed(key, position, end, only_deleted=True)
-            for record in found:
+            for record in records:
                 if record.offset >= end:
                     break
                 yield LogRecord(record.offset, record.timestamp, record.key, record.value or b"")
-            if after is not None and after > position:
-                position, deadline = after, time.monotonic() + self._timeout_s
+            if next_position is not None and next_position > position:
+                position = next_position
+                deadline = time.monotonic() + self._timeout_s
                 self._read_at = (key, position)
             elif time.monotonic() > deadline:
                 self._raise_changed(key, position, end)

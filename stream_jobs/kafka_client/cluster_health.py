@@ -1,6 +1,6 @@
-"""How the log's cluster is: its nodes, the quorum that elects the controller, partitions, and who is in which group.
+"""Query the state of the Kafka cluster: its brokers, controller quorum, partitions and consumer groups.
 
-**Bounds**: a few requests, each with its timeout; what is asked for by name only.
+Each method makes a few requests with a timeout, and returns only the topics or groups that it was asked for.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ __all__ = ["ClusterClient", "Group", "GroupMember", "Node", "PartitionState", "Q
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """One broker. A fenced one is known and takes no part for now."""
+    """A Kafka broker. A fenced broker is registered but currently takes no part in the cluster."""
 
     id: int
     address: str
@@ -28,8 +28,10 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Voter:
-    """One voter of the quorum. `lag` is in records of the metadata log; the times are Unix seconds by the leader's
-    clock, None where it does not know them."""
+    """A voter of the controller quorum.
+
+    `lag` is in records of the metadata log. Times are Unix seconds on the leader's clock, or None if unknown.
+    """
 
     id: int
     lag: int
@@ -61,7 +63,7 @@ class PartitionState:
 
 @dataclass(frozen=True, slots=True)
 class GroupMember:
-    """`partitions` are (topic, partition); `share` is what the assignment carries beside them."""
+    """A member of a consumer group. `partitions` are (topic, partition), and `share` is its assignment's user data."""
 
     name: str
     host: str
@@ -71,7 +73,7 @@ class GroupMember:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """`state` is Kafka's: Stable, PreparingRebalance, CompletingRebalance, Empty or Dead (not there)."""
+    """A consumer group. `state` is Stable, PreparingRebalance, CompletingRebalance, Empty or Dead (does not exist)."""
 
     name: str
     state: str
@@ -83,7 +85,7 @@ def _at_s(timestamp_ms: int | None) -> float | None:
 
 
 class ClusterClient:
-    """Questions to the cluster. For one thread."""
+    """A read-only admin client. Not thread-safe."""
 
     def __init__(
         self,
@@ -93,7 +95,7 @@ class ClusterClient:
         timeout_s: float = 10.0,
         identity: str = "",
     ) -> None:
-        """Connects, with TLS where `identity` names a folder; RetryError when no server answers within 5 s."""
+        """Connect, using TLS if `identity` names a folder. Raise RetryError if no server responds within 5 s."""
         self._admin = connected(
             KafkaAdminClient,
             identity=identity,
@@ -103,34 +105,33 @@ class ClusterClient:
         )
 
     def close(self) -> None:
-        """Close the connection."""
         with contextlib.suppress(kafka_errors.KafkaError, OSError):
             self._admin.close()
 
     def nodes(self) -> tuple[Node, ...]:
-        """The brokers that the cluster knows, by id."""
+        """Return the registered brokers, sorted by id."""
         with mapped("asking for the cluster's nodes"):
-            found = self._admin.describe_cluster()["brokers"]
+            brokers = self._admin.describe_cluster()["brokers"]
         return tuple(
-            Node(one["broker_id"], f"{one['host']}:{one['port']}", bool(one.get("is_fenced")))
-            for one in sorted(found, key=lambda one: one["broker_id"])
+            Node(broker["broker_id"], f"{broker['host']}:{broker['port']}", bool(broker.get("is_fenced")))
+            for broker in sorted(brokers, key=lambda broker: broker["broker_id"])
         )
 
     def quorum(self) -> Quorum | None:
-        """The quorum, or None for a log that has none."""
+        """Return the controller quorum, or None if the log does not have one."""
         try:
             with mapped("asking for the quorum"):
-                found = self._admin.describe_metadata_quorum()["topics"][0]["partitions"][0]
+                quorum = self._admin.describe_metadata_quorum()["topics"][0]["partitions"][0]
         except (RetryError, StopError) as error:
             if isinstance(error.__cause__, kafka_errors.UnsupportedVersionError):
                 return None
             raise
-        ends = {voter["replica_id"]: voter["log_end_offset"] for voter in found["current_voters"]}
-        end = ends.get(found["leader_id"], max(ends.values(), default=0))
+        ends = {voter["replica_id"]: voter["log_end_offset"] for voter in quorum["current_voters"]}
+        end = ends.get(quorum["leader_id"], max(ends.values(), default=0))
         return Quorum(
-            leader=found["leader_id"],
-            epoch=found["leader_epoch"],
-            high_watermark=found["high_watermark"],
+            leader=quorum["leader_id"],
+            epoch=quorum["leader_epoch"],
+            high_watermark=quorum["high_watermark"],
             voters=tuple(
                 Voter(
                     voter["replica_id"],
@@ -138,50 +139,49 @@ class ClusterClient:
                     _at_s(voter["last_fetch_timestamp"]),
                     _at_s(voter["last_caught_up_timestamp"]),
                 )
-                for voter in sorted(found["current_voters"], key=lambda voter: voter["replica_id"])
+                for voter in sorted(quorum["current_voters"], key=lambda voter: voter["replica_id"])
             ),
         )
 
     def partitions(self, topics: Sequence[str]) -> list[PartitionState]:
-        """The partitions of those of `topics` that exist, in order."""
+        """Return the partitions of `topics` in order, skipping topics that do not exist."""
         with mapped("asking for the log's topics"):
             described: list[dict[str, Any]] = [
                 topic for topic in self._admin.describe_topics() if topic["name"] in topics and not topic["error_code"]
             ]
             names = sorted(topic["name"] for topic in described)
-            least = self._in_sync_min(names) if names else {}
+            in_sync_min = self._in_sync_min(names) if names else {}
         return [
             PartitionState(
                 topic["name"],
-                one["partition_index"],
-                one["leader_id"],
-                tuple(one["replica_nodes"]),
-                tuple(one["isr_nodes"]),
-                least[topic["name"]],
+                partition["partition_index"],
+                partition["leader_id"],
+                tuple(partition["replica_nodes"]),
+                tuple(partition["isr_nodes"]),
+                in_sync_min[topic["name"]],
             )
             for topic in sorted(described, key=lambda topic: topics.index(topic["name"]))
-            for one in sorted(topic["partitions"], key=lambda one: one["partition_index"])
+            for partition in sorted(topic["partitions"], key=lambda partition: partition["partition_index"])
         ]
 
     def _in_sync_min(self, names: Sequence[str]) -> dict[str, int]:
-        found = self._admin.describe_configs(
+        configs = self._admin.describe_configs(
             [ConfigResource(ConfigResourceType.TOPIC, name) for name in names], config_filter="all"
         )["topic"]
-        return {name: int(found.get(name, {}).get("min.insync.replicas", {}).get("value", 1)) for name in names}
+        return {name: int(configs.get(name, {}).get("min.insync.replicas", {}).get("value", 1)) for name in names}
 
     def group_names(self) -> list[str]:
-        """All groups that there are."""
         with mapped("asking for the groups"):
             return sorted(group["group_id"] for group in self._admin.list_groups())
 
     def groups(self, names: Sequence[str]) -> list[Group]:
-        """Those groups, in order; one that is not there has the state Dead."""
-        # Asking for the coordinator of a group that is not there would make Kafka's topic of groups.
-        known = set(self.group_names())
-        there = [name for name in names if name in known]
-        with mapped(f"asking about groups {', '.join(there)}"):
-            found = self._admin.describe_groups(there) if there else {}
-        return [_group(name, found[name]) if name in found else Group(name, "Dead", ()) for name in names]
+        """Return the named groups in order. A group that does not exist has the state Dead."""
+        # Looking up the coordinator of a nonexistent group would make Kafka create its offsets topic.
+        all_names = set(self.group_names())
+        existing = [name for name in names if name in all_names]
+        with mapped(f"asking about groups {', '.join(existing)}"):
+            described = self._admin.describe_groups(existing) if existing else {}
+        return [_group(name, described[name]) if name in described else Group(name, "Dead", ()) for name in names]
 
 
 def _group(name: str, described: dict[str, Any]) -> Group:

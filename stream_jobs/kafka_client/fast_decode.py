@@ -1,6 +1,6 @@
-"""Fetched records taken apart by aiokafka's reader, which is compiled: kafka-python's own takes ten times as long.
+"""Decode fetched records with aiokafka's compiled reader, which is ten times as fast as kafka-python's.
 
-kafka-python still checks each batch and leaves out those of aborted transactions, and reads what is compressed.
+kafka-python still validates each batch, skips those of aborted transactions, and decodes compressed batches.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ __all__ = ["unpack_quickly"]
 
 
 class _FirstRecord:
-    """A batch that shows its first record only."""
+    """Wraps a record batch so that iterating over it yields only the first record."""
 
     def __init__(self, batch: Any) -> None:
         self._batch = batch
@@ -26,7 +26,10 @@ class _FirstRecord:
 
 
 class _Batches:
-    """Those of a fetch. `whole` has the bytes of the last one, where its first record stands for it."""
+    """The record batches of one fetch.
+
+    `whole` has the bytes of the last batch returned if that was reduced to its first record, and is otherwise empty.
+    """
 
     def __init__(self, fetched: Any) -> None:
         self._fetched = fetched
@@ -42,14 +45,14 @@ class _Batches:
 
 
 def unpack_quickly(consumer: Any) -> None:
-    """From now on the consumer's records have offset, timestamp, key and value, and maybe nothing else."""
-    # Not at the top: bridges have no use for it.
+    """Patch the consumer to use the fast reader. Its records may then have only offset, timestamp, key and value."""
+    # Imported here because bridges do not need it.
     from aiokafka.record.default_records import DefaultRecordBatch  # type: ignore[import-untyped,unused-ignore]
 
     fetcher = consumer._fetcher  # noqa: SLF001 - as above
 
     class Records(fetcher.PartitionRecords):  # type: ignore[misc,name-defined]
-        """Those of one partition in a fetch."""
+        """The records of one partition in a fetch."""
 
         def _unpack_records(self, partition: Any, fetched: Any, *deserializers: Any) -> Iterator[Any]:
             batches = _Batches(fetched)

@@ -1,7 +1,8 @@
-"""Records packed into the batch that kafka-python has open for their partition.
+"""Append records directly to the batch that kafka-python has open for their partition.
 
-Its own `send` looks up topic and partition, checks types and makes a future for each record: a third of what a message
-of one reading cost the bridge. Each record keeps an offset of its own, so nobody who reads the log sees a difference.
+Its `send()` looks up the topic and partition, checks types and creates a future for every record. That was a third of
+the bridge's cost for a message with one reading. Each record still gets its own offset, so readers of the log see no
+difference.
 """
 
 from __future__ import annotations
@@ -14,45 +15,49 @@ from .kafka_python import named
 __all__ = ["Done", "pack"]
 
 Done = Callable[[int, int, Exception | None], None]
-"""What happened to an append: (offset or -1, append time in ms or -1, None), or (-1, -1, error). Called in the
-producer's own thread; must return at once and raise nothing."""
+"""Receives (offset or -1, append time in ms or -1, None) on success, and (-1, -1, error) on failure.
+
+It is called in the producer's thread, so it must return quickly and must not raise.
+"""
 
 
 class _Packed:
-    """Stands among the futures of a batch's records."""
+    """Stands in for kafka-python's per-record future in a batch."""
 
     __slots__ = ("_done", "_index", "_place")
 
-    def __init__(self, place: tuple[str, int], done: Done) -> None:
-        self._place = place
+    def __init__(self, topic_partition: tuple[str, int], done: Done) -> None:
+        self._place = topic_partition
         self._done = done
         self._index = 0
 
-    def rebind(self, produced: Any, index: int) -> None:
-        """It is the record `index` of a batch; kafka-python calls this too, when it splits one that was too large."""
+    def rebind(self, produce_future: Any, index: int) -> None:
+        """Attach to record `index` of a batch. kafka-python also calls this when it splits an oversized batch."""
         self._index = index
-        produced.add_callback(self._answered)
+        produce_future.add_callback(self._answered)
 
-    def _answered(self, answer: tuple[int, int | None, Callable[[int], Exception] | None]) -> None:
-        first_offset, append_time_ms, error_of = answer
-        if error_of is not None:
-            self._done(-1, -1, named(error_of(self._index), "appending to {}/{}".format(*self._place)))
+    def _answered(self, result: tuple[int, int | None, Callable[[int], Exception] | None]) -> None:
+        first_offset, append_time_ms, get_error = result
+        if get_error is not None:
+            self._done(-1, -1, named(get_error(self._index), "appending to {}/{}".format(*self._place)))
         else:
             self._done(first_offset + self._index if first_offset >= 0 else -1, append_time_ms or -1, None)
 
 
-def pack(producer: Any, place: tuple[str, int], key: bytes | None, value: bytes | bytearray, done: Done) -> bool:
-    """Whether the record went into an open batch of (topic, partition); if not, `send` begins one."""
+def pack(
+    producer: Any, topic_partition: tuple[str, int], key: bytes | None, value: bytes | bytearray, done: Done
+) -> bool:
+    """Add the record to an open batch and return True. If that returns False, call `send()`, which starts a batch."""
     accumulator = producer._accumulator  # noqa: SLF001 - there is no public way
-    batches = accumulator._batches.get(place)  # noqa: SLF001 - as above
+    batches = accumulator._batches.get(topic_partition)  # noqa: SLF001 - as above
     if not batches:
         return False
-    # Whoever sends or fails a batch closes it under this lock, and a closed one takes no record.
-    with accumulator._tp_lock(place):  # noqa: SLF001 - as above
+    # A batch is closed under this lock before it is sent or failed, and a closed batch accepts no records.
+    with accumulator._tp_lock(topic_partition):  # noqa: SLF001 - as above
         batch = batches[-1] if batches else None
         if batch is None or (record := batch.records.append(0, key, value)) is None:
             return False
-        packed = _Packed(place, done)
-        batch._record_futures.append(packed)  # noqa: SLF001 - as above
-        packed.rebind(batch.produce_future, record.offset)
+        callback = _Packed(topic_partition, done)
+        batch._record_futures.append(callback)  # noqa: SLF001 - as above
+        callback.rebind(batch.produce_future, record.offset)
     return True

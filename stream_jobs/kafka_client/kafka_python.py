@@ -1,9 +1,9 @@
-"""kafka-python's clients, connected, with their errors named after what the caller must do.
+"""Connect kafka-python's clients, and translate its exceptions into Edgewater's.
 
-The only module that imports kafka-python; its siblings take from here what they use of it.
+This is the only module that imports kafka-python. The rest of the package imports what it needs from here.
 
-**Delivery**: nothing is sent but what connecting needs. **Bounds**: a server that does not listen is found out in
-2 s (`greeting.py`), one that does not answer in BOOTSTRAP_TIMEOUT_MS.
+Limits: a server that is not listening is detected within 2 s (`reachability.py`), and one that does not respond within
+BOOTSTRAP_TIMEOUT_MS.
 """
 
 from __future__ import annotations
@@ -77,14 +77,14 @@ __all__ = [
 
 BOOTSTRAP_TIMEOUT_MS = 5_000
 RECONNECT_BACKOFF_MAX_MS = 500
-"""A node that returns is found within this; kafka-python would wait for up to 30 s."""
+"""A restarted node is found within this time. By default, kafka-python would wait up to 30 s."""
 
-# kafka-python logs each failed connection attempt; the rooms say once what it means for them.
+# kafka-python logs every failed connection attempt. Callers log the failure once instead, with its consequence.
 logging.getLogger("kafka").setLevel(logging.CRITICAL)
 
 
 class LogChangedError(FencedError):
-    """Records that the caller counts on are deleted, or the log ends before them: discard the state, load it again."""
+    """Records that the caller relies on are deleted, or the log ends before them. Discard the state and restore it."""
 
 
 _STOP = (
@@ -99,67 +99,73 @@ _STOP = (
 )
 
 
-def named(error: Exception, what: str) -> RetryError | StopError:
-    """kafka-python's error as one of ours; `what` says what was tried."""
-    text = f"{what}: {type(error).__name__} {error}".rstrip()
-    # A producer without rights fails with an error that has the real one in its text only.
+def named(error: Exception, action: str) -> RetryError | StopError:
+    """Convert a kafka-python exception to a RetryError or StopError. `action` describes what was attempted."""
+    text = f"{action}: {type(error).__name__} {error}".rstrip()
+    # An unauthorized producer fails with an error that mentions the real cause only in its text.
     if isinstance(error, kafka_errors.AuthorizationError) or "AuthorizationFailed" in text:
-        return StopError(f"{text}; no right to; grant it with kafka-acls")
+        return StopError(f"{text}; not authorized; grant access with kafka-acls")
     if isinstance(error, _STOP):
         return StopError(f"{text}; check the log's permissions and settings")
     return RetryError(f"{text}; the log at bootstrap_servers does not answer as it should, trying again")
 
 
 @contextlib.contextmanager
-def mapped(what: str) -> Iterator[None]:
-    """What kafka-python raises inside, raised as one of our errors."""
+def mapped(action: str) -> Iterator[None]:
+    """Reraise kafka-python's exceptions and OSError as RetryError or StopError."""
     try:
         yield
     except (kafka_errors.KafkaError, OSError) as error:
-        raise named(error, what) from error
+        raise named(error, action) from error
 
 
 class _Connections(KafkaConnectionManager):  # type: ignore[misc]
-    """kafka-python's, which connects again without a word, telling of each connection before anything goes over it."""
+    """Calls a callback for each new connection before it is used. kafka-python itself reconnects silently."""
 
-    def __init__(self, net: Any, begun: Callable[[], None], **configs: Any) -> None:
-        self._begun = begun
+    def __init__(self, net: Any, on_connection: Callable[[], None], **configs: Any) -> None:
+        self._begun = on_connection
         self._last: dict[Any, Any] = {}
         super().__init__(net, **configs)
 
     def get_connection(self, node_id: Any, *args: Any, **kwargs: Any) -> Any:
-        found = super().get_connection(node_id, *args, **kwargs)
-        if found is not self._last.get(node_id):
-            self._last[node_id] = found
+        connection = super().get_connection(node_id, *args, **kwargs)
+        if connection is not self._last.get(node_id):
+            self._last[node_id] = connection
             self._begun()
-        return found
+        return connection
 
 
 def connected(
-    make: Callable[..., Any], begun: Callable[[], None] = lambda: None, *, identity: str = "", **configs: Any
+    client_class: Callable[..., Any],
+    on_connection: Callable[[], None] = lambda: None,
+    *,
+    identity: str = "",
+    **configs: Any,
 ) -> Any:
-    """A client of kafka-python, with TLS where `identity` names a folder. One that cannot reach the log leaves its
-    thread and sockets open; this closes them. `begun` is called for each connection to a node, in the client's own
-    thread."""
-    made: list[Any] = []
+    """Create and connect a kafka-python client, using TLS if `identity` names a folder.
+
+    `on_connection` is called in the client's thread for each new connection to a node. A client that cannot reach the
+    log would leak its thread and sockets, so they are closed here.
+    """
+    net_clients: list[Any] = []
     servers, context = configs["bootstrap_servers"], context_of(identity)
     if context is not None:
         configs |= {"security_protocol": "SSL", "ssl_context": context}
 
-    def connection(**kwargs: Any) -> Any:
+    def create_net_client(**kwargs: Any) -> Any:
         net = NetworkSelector(**kwargs)
-        made.append(KafkaNetClient(net=net, manager=_Connections(net, begun, **kwargs), **kwargs))
-        return made[-1]
+        net_clients.append(KafkaNetClient(net=net, manager=_Connections(net, on_connection, **kwargs), **kwargs))
+        return net_clients[-1]
 
     with mapped(f"connecting to the log at {servers}"):
         greet(servers, context)
         try:
-            return make(kafka_client=connection, bootstrap_timeout_ms=BOOTSTRAP_TIMEOUT_MS, **configs)
+            return client_class(kafka_client=create_net_client, bootstrap_timeout_ms=BOOTSTRAP_TIMEOUT_MS, **configs)
         except kafka_errors.KafkaError:
-            for client in made:
+            for client in net_clients:
                 client.close()
             if context is None and speaks_tls(servers):
                 raise RetryError(
-                    f"the log at {servers} speaks TLS and we do not; set identity to the folder with a certificate"
+                    f"the log at {servers} requires TLS; set identity to the folder with a certificate"
                 ) from None
             raise

@@ -1,18 +1,19 @@
-"""A member of a consumer group that shares something other than partitions.
+"""Use a Kafka consumer group to divide something other than partitions among its members.
 
-Membership, its leader and the generations are Kafka's (the classic group protocol); what each member gets is decided by
-the leader with a function of ours and travels in the user data of the assignment. The topic that the group subscribes
-to holds nothing and has one partition: a group needs one.
+Kafka provides membership, leader election and generations (the classic group protocol). The leader computes each
+member's assignment with a custom function, and sends it in the assignment's user data. A group must subscribe to a
+topic, so it uses an empty one with one partition.
 
-Members are static (KIP-345): one that comes back under its name within the session has what it had, without a
-rebalance. Who leaves says so, since static members do not leave by themselves. A member finds out that another of its
-name has taken its place when it commits (FencedInstanceIdError), which it does once a session; kafka-python hides that
-answer to a heartbeat.
+Members are static (KIP-345). One that rejoins under the same name within the session timeout gets its assignment back
+without a rebalance. Static members do not leave by themselves, so `close()` removes the member explicitly. To notice
+that another process has taken over its name, a member commits an offset once per session timeout. The commit raises
+FencedInstanceIdError, which kafka-python hides when it is the response to a heartbeat.
 
-**Delivery**: what was assigned last counts until the next assignment, also while the log cannot be reached: whoever
-uses this must stand two owners for a moment.
-**Bounds**: one thread; a member that is gone is found out after its session; a log that does not answer is asked again
-after 0.1 to 5 s; `close` ends within CLOSE_TIMEOUT_S.
+Guarantees: the last assignment stays in force until the next one, even while the log is unreachable. Callers must
+tolerate two owners for a short time.
+
+Limits: a member uses one thread. A dead member is detected after its session timeout. An unreachable log is retried
+with a backoff of 0.1 to 5 s. `close()` returns within CLOSE_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -52,17 +53,17 @@ _POLL_MS = 100
 _REST_S = 0.5
 _SPUN_S = 0.03
 _PAUSE_S = 1.0
-"""After a poll that took more than _SPUN_S of a processor: while the log stands still, kafka-python (3.0.12) spins."""
+"""The delay after a poll that used more CPU than _SPIN_CPU_S. kafka-python 3.0.12 spins while the log is frozen."""
 _RETRY_S = (0.1, 5.0)
 _HEARTBEATS_A_SESSION = 4
 
 Assign = Callable[[Mapping[str, bytes]], Mapping[str, bytes]]
-"""(member's name -> what it said of itself) -> (member's name -> what it gets). Every member must decide the same."""
+"""Maps each member's name and metadata to its assignment. It must give the same result on every member."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class MemberSettings:
-    """Which group, and who in it. `said` is what the leader's `assign` sees of this member."""
+    """The group to join and the member's name. `said` is the metadata that the leader's `assign` function receives."""
 
     bootstrap_servers: str
     client_id: str
@@ -75,7 +76,7 @@ class MemberSettings:
 
 
 class _Assignor(AbstractPartitionAssignor):  # type: ignore[misc,unused-ignore]
-    """kafka-python's place for the decision."""
+    """Plugs the custom assignment function into kafka-python."""
 
     name = "edgewater"
 
@@ -85,28 +86,30 @@ class _Assignor(AbstractPartitionAssignor):  # type: ignore[misc,unused-ignore]
         self._assigned = assigned
 
     def metadata(self, topics: Any) -> Any:
-        """What this member says when it joins."""
+        """Return the subscription and metadata that this member sends when it joins."""
         return ConsumerProtocolSubscription(0, sorted(topics), self._settings.said)
 
     def assign(self, _cluster: Any, members: Any) -> dict[str, Any]:
-        """On the leader: what everybody gets. The topic's one partition goes to the first name."""
-        ids = {member.group_instance_id or member.member_id: member for member in members}
-        shares = self._assign({name: bytes(member.metadata.user_data or b"") for name, member in ids.items()})
-        first = min(ids)
+        """Compute all assignments on the leader. The topic's only partition goes to the first member by name."""
+        by_name = {member.group_instance_id or member.member_id: member for member in members}
+        assignments = self._assign({name: bytes(member.metadata.user_data or b"") for name, member in by_name.items()})
+        first = min(by_name)
         return {
             member.member_id: ConsumerProtocolAssignment(
-                0, [(self._settings.topic, [0])] if name == first else [], shares[name]
+                0, [(self._settings.topic, [0])] if name == first else [], assignments[name]
             )
-            for name, member in ids.items()
+            for name, member in by_name.items()
         }
 
     def on_assignment(self, assignment: Any, generation: int) -> None:
-        """On every member, in kafka-python's own thread."""
+        """Receive this member's assignment, in kafka-python's thread."""
         self._assigned(int(generation), bytes(assignment.user_data or b""))
 
 
 class Member:
-    """From `start` to `close`. `changed` is called in another thread when there is something new to see."""
+    """Stays in the group from `start()` to `close()`. `changed` is called from another thread on each new assignment or
+    failure.
+    """
 
     def __init__(self, settings: MemberSettings, assign: Assign, changed: Callable[[], None]) -> None:
         self._settings = settings
@@ -116,32 +119,33 @@ class Member:
         self._thread = threading.Thread(target=self._run, name="membership", daemon=True)
         self._latest: tuple[int, bytes] | None = None
         self.state = "joining"
-        """`joining`, `joined`, `lost` (what was assigned last still counts), `fenced` or `left`."""
+        """One of `joining`, `joined`, `lost` (the last assignment still applies), `fenced` or `left`."""
         self.failure: StopError | None = None
 
     @property
     def latest(self) -> tuple[int, bytes] | None:
-        """(generation, share) as assigned last, or None before the first time."""
+        """The last (generation, assignment), or None before the first."""
         return self._latest
 
     def start(self) -> None:
-        """Begin to join; once."""
+        """Start joining the group. Call this only once."""
         self._thread.start()
 
     def close(self) -> None:
-        """Leave, so that the others have its share at once. What does not go in time is left to the session."""
+        """Leave the group, so that it rebalances at once. If that times out, the session timeout removes the member."""
         self._stopping.set()
         if self._thread.ident is not None:
             self._thread.join(CLOSE_TIMEOUT_S)
 
-    def _assigned(self, generation: int, share: bytes) -> None:
-        self._latest, self.state = (generation, share), "joined"
+    def _assigned(self, generation: int, assignment: bytes) -> None:
+        self._latest = (generation, assignment)
+        self.state = "joined"
         self._changed()
 
     def _run(self) -> None:
         backoff = Backoff(*_RETRY_S)
         while not self._stopping.is_set():
-            began_s = time.monotonic()
+            started_s = time.monotonic()
             try:
                 self._follow()
             except StopError as error:
@@ -149,9 +153,9 @@ class Member:
                 return
             except RetryError as error:
                 if self.state == "joined":
-                    _log.warning("%s; what was assigned last stays in force", error)
+                    _log.warning("%s; the last assignment stays in force", error)
                 self.state = "lost" if self._latest else "joining"
-            if time.monotonic() - began_s > _RETRY_S[1]:
+            if time.monotonic() - started_s > _RETRY_S[1]:
                 backoff.reset()
             self._stopping.wait(backoff.next_s())
         self._leave()
@@ -162,7 +166,9 @@ class Member:
         self._changed()
 
     def _follow(self) -> None:
-        """Join, and stay in the group until `close`. Raises RetryError, and StopError when another has the name."""
+        """Join the group and poll until `close()`. Raise RetryError on failure, and StopError if the name is taken
+        over.
+        """
         settings = self._settings
         session_ms = round(settings.session_timeout_s * 1000)
         consumer = connected(
@@ -186,25 +192,25 @@ class Member:
             consumer.subscribe([settings.topic])
             check_at_s = time.monotonic() + settings.session_timeout_s
             while not self._stopping.is_set():
-                used_s = time.thread_time()
+                cpu_before_s = time.thread_time()
                 with mapped(f"group {settings.group}"):
                     consumer.poll(timeout_ms=_POLL_MS)
-                if time.thread_time() - used_s > _SPUN_S:
+                if time.thread_time() - cpu_before_s > _SPUN_S:
                     self._stopping.wait(_PAUSE_S)
-                # There is nothing to read. And each turn of that spinning leaves an error, with all its frames, at a
-                # fetch that is under way: 100 MB in 15 s.
+                # There is nothing to fetch. Also, while kafka-python spins, each iteration attaches an error and its
+                # stack frames to any fetch in flight, which leaks 100 MB in 15 s.
                 consumer.pause(*consumer.assignment())
                 if not _goes_on_joining(consumer) and self.state == "joined":
-                    # Heartbeats go on by themselves, and only they tell of a rebalance.
+                    # Heartbeats run in the background, and they are the only way to learn of a rebalance.
                     self._stopping.wait(min(_REST_S, settings.session_timeout_s / 10))
                 if time.monotonic() >= check_at_s:
                     check_at_s = time.monotonic() + settings.session_timeout_s
                     self._check_not_replaced(consumer)
-            # Who leaves by name would take out a successor of that name.
+            # Leaving by name would also remove a successor that has taken over the name.
             self._check_not_replaced(consumer)
 
     def _check_not_replaced(self, consumer: Any) -> None:
-        """A commit says what a heartbeat does not."""
+        """Commit an offset, and raise StopError if this member is fenced. A heartbeat does not reveal that."""
         settings = self._settings
         try:
             consumer.commit(
@@ -218,7 +224,7 @@ class Member:
                 "(--name), and start this one again"
             ) from None
         except kafka_errors.KafkaError as error:
-            # A rebalance, or a coordinator that is not there: the next poll deals with either.
+            # The group is rebalancing or its coordinator is unavailable. The next poll handles both.
             _log.debug("group %s: %s", settings.group, error)
 
     def _leave(self) -> None:
@@ -234,14 +240,16 @@ class Member:
             with contextlib.closing(admin), mapped(f"leaving group {settings.group}"):
                 admin.remove_group_members(settings.group, [MemberToRemove(group_instance_id=settings.name)])
         except (RetryError, StopError) as error:
-            _log.warning("%s; its share is given to others when its session is over", error)
+            _log.warning("%s; the group will rebalance when this member's session times out", error)
 
 
 def _goes_on_joining(consumer: Any) -> bool:
-    """Whether a poll has ended in the middle of a join; the next one, which must come at once, then goes on with it.
+    """Return True if the last poll ended in the middle of a join. The next poll must then follow immediately.
 
-    kafka-python (3.0.12) begins anew where a join has ended between two polls. And it leaves one unfinished for ever,
-    without heartbeats, whose reason was a change of the topic: the leader's own assignment takes that reason away."""
+    kafka-python 3.0.12 starts over if a join completes between two polls. It also leaves a join unfinished forever,
+    without heartbeats, if a topic change triggered it, because the leader's own assignment clears that trigger.
+    Requesting a rejoin here prevents that.
+    """
     coordinator = consumer._coordinator  # noqa: SLF001 - there is no public way
     if coordinator.rejoining:
         coordinator.request_rejoin()
@@ -249,7 +257,7 @@ def _goes_on_joining(consumer: Any) -> bool:
 
 
 class _Quiet:
-    """A consumer whose end is not worth an error."""
+    """Closes a consumer and ignores any error."""
 
     def __init__(self, consumer: Any) -> None:
         self._consumer = consumer

@@ -1,7 +1,9 @@
-"""Appends to the log, each answered.
+"""Append records to the message log and report the result of each append.
 
-**Delivery**: appends are idempotent and acknowledged by all in-sync replicas (acks=all); one that fails may still be in
-the log, or appear there later. **Bounds**: sizes as the topics have them; the caller bounds what is in flight, since
+Guarantees: appends are idempotent and acknowledged by all in-sync replicas (acks=all). A failed append may still be in
+the log or appear there later.
+
+Limits: record sizes are limited by the topics' settings. The caller must limit the appends in flight, because
 kafka-python does not.
 """
 
@@ -29,7 +31,7 @@ _PRODUCER_BATCH_BYTES = 512 * limits.KIB
 
 
 class Producer(Protocol):
-    """What rooms need of `LogProducer`, and what their tests put in its place."""
+    """The interface of `LogProducer`, which tests implement with fakes."""
 
     @property
     def connections(self) -> int: ...
@@ -42,7 +44,7 @@ class Producer(Protocol):
 
 
 class LogProducer:
-    """Appends, each answered through its `Done`. Records of one partition are appended in the order of the calls."""
+    """An idempotent Kafka producer. Records for one partition are appended in the order of the calls."""
 
     def __init__(
         self,
@@ -53,7 +55,7 @@ class LogProducer:
         delivery_timeout_s: float = 30.0,
         identity: str = "",
     ) -> None:
-        """Connects; RetryError when no server answers within 5 s. An append fails after `delivery_timeout_s`."""
+        """Connect, or raise RetryError if no server responds within 5 s. An append fails after `delivery_timeout_s`."""
         self._connections = 0
         self._producer = connected(
             KafkaProducer,
@@ -80,28 +82,33 @@ class LogProducer:
 
     @property
     def connections(self) -> int:
-        """How many connections it has begun. While a `Done` is called: two answers that find the same number came from
-        nodes that have not been started again in between."""
+        """The number of connections opened so far.
+
+        If two append callbacks see the same number, no node was restarted between the two results.
+        """
         return self._connections
 
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray, done: Done) -> None:
-        """Append one record. Raises RetryError or StopError when it was not even queued; `done` is then not called."""
+        """Queue one record, and call `done` with its result later.
+
+        Raise RetryError or StopError if the record cannot be queued. In that case `done` is not called.
+        """
         if pack(self._producer, (topic, partition), key, value, done):
             return
         try:
-            # The log stamps records itself (LogAppendTime); 0 shows where an answer came without that stamp.
+            # The log sets the timestamp (LogAppendTime). Sending 0 reveals a response that lacks that timestamp.
             future = self._producer.send(topic, value=value, key=key, partition=partition, timestamp_ms=0)
         except (kafka_errors.KafkaError, OSError) as error:
             raise named(error, f"appending to {topic}/{partition}") from error
 
-        def succeeded(metadata: Any) -> None:
+        def on_success(metadata: Any) -> None:
             done(metadata.offset, metadata.timestamp or -1, None)
 
-        def failed(error: Exception) -> None:
+        def on_failure(error: Exception) -> None:
             done(-1, -1, named(error, f"appending to {topic}/{partition}"))
 
-        future.add_callback(succeeded)
-        future.add_errback(failed)
+        future.add_callback(on_success)
+        future.add_errback(on_failure)
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
         """Append one record, wait until it is durable, and return its offset."""
@@ -114,6 +121,6 @@ class LogProducer:
         try:
             self._producer.close(timeout=timeout_s)
         except (kafka_errors.KafkaError, OSError):
-            # KafkaProducer.close() raises before it ends its thread when something is still queued at the timeout.
+            # If records are still queued at the timeout, KafkaProducer.close() raises before it stops its thread.
             self._producer._sender.force_close()  # noqa: SLF001 - there is no public way
             self._producer._sender.join(1.0)  # noqa: SLF001 - as above

@@ -1,8 +1,9 @@
-"""Whether the log can be reached, found out before kafka-python tries: it would try for its whole timeout, and then say
-nothing of the reason.
+"""Probe whether the message log is reachable before kafka-python connects.
 
-**Delivery**: with TLS one ApiVersions request is sent, since a server tells only then what it thinks of a certificate;
-without nothing. **Bounds**: LISTEN_S for somebody who listens, ANSWER_S for each step of TLS; one connection a server.
+kafka-python would retry for its whole timeout and then not give the reason. With TLS, the probe sends one ApiVersions
+request, because a server reports a rejected certificate only then. Without TLS it sends nothing.
+
+Limits: one connection per server, with CONNECT_TIMEOUT_S to connect and TLS_TIMEOUT_S for each step of TLS.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ __all__ = ["greet", "speaks_tls"]
 LISTEN_S = 2.0
 ANSWER_S = 5.0
 _API_VERSIONS = bytes.fromhex("0000000a 0012 0000 00000001 ffff")
-"""Length, key 18, version 0, correlation id, no client id."""
+"""An ApiVersions request: length, API key 18, version 0, correlation id, and no client id."""
 
 
 def greet(bootstrap_servers: str, context: ssl.SSLContext | None) -> None:
-    """Returns when one server can be reached. OSError: nobody listens; RetryError: TLS does not come about, and why."""
+    """Return as soon as one server is reachable. Otherwise raise OSError (not listening) or RetryError (TLS failed)."""
     failure: OSError | RetryError | None = None
     for host, port in _addresses(bootstrap_servers):
         try:
@@ -40,40 +41,40 @@ def greet(bootstrap_servers: str, context: ssl.SSLContext | None) -> None:
 
 
 def _addresses(bootstrap_servers: str) -> list[tuple[str, int]]:
-    found = []
+    addresses = []
     for server in bootstrap_servers.split(","):
         host, _, port = server.strip().rpartition(":")
         try:
-            found.append((host.strip("[]"), int(port)))
+            addresses.append((host.strip("[]"), int(port)))
         except ValueError:
             raise SettingsError(f"bootstrap_servers is {quoted(bootstrap_servers)}; write host:port,...") from None
-    return found
+    return addresses
 
 
-def _greet(plain: socket.socket, context: ssl.SSLContext, host: str, log: str) -> None:
+def _greet(plain: socket.socket, context: ssl.SSLContext, host: str, description: str) -> None:
     try:
         secure = secured(plain, context, host, ANSWER_S)
     except (OSError, ValueError) as error:
-        raise RetryError(f"{log} cannot be spoken to with TLS: {explained(error)}") from error
+        raise RetryError(f"{description} cannot be reached over TLS: {explained(error)}") from error
     with contextlib.closing(secure):
         try:
             secure.sendall(_API_VERSIONS)
             if secure.recv(1):
                 return
         except ssl.SSLError as error:
-            raise RetryError(f"{log} cannot be spoken to with TLS: {explained(error)}") from error
+            raise RetryError(f"{description} cannot be reached over TLS: {explained(error)}") from error
         except ConnectionError:
             pass
     raise RetryError(
-        f"{log} closes the connection when it has seen our certificate; give identity that of a service "
-        "(common name service:...), and see the log's own standard error"
+        f"{description} closed the connection after receiving our certificate; set identity to that of a service "
+        "(common name service:...), and check the log's own standard error"
     )
 
 
 def speaks_tls(bootstrap_servers: str) -> bool:
-    """Whether one of these takes a TLS handshake; to be asked when plain text did not do."""
+    """Return True if one of the servers responds to a TLS handshake. Call this after a plaintext connection failed."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # Nothing is sent or believed: the question is which language is spoken.
+    # Verification is off because no data is sent or trusted. This only detects the protocol.
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     for address in _addresses(bootstrap_servers):
         try:

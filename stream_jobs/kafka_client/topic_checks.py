@@ -1,10 +1,9 @@
-"""What the log's topics must be like, and what is wrong with one, decided without touching anything.
+"""Define the settings, replicas and permissions that the log's topics need, and check a topic against them. No I/O.
 
-Settings that keep every record, replicas that outlive a node, and the rights to use them. `problem` names the first
-thing that is wrong, with what there is, what is needed and the next step.
+`find_topic_problem()` describes the first violation with the actual value, the required value and the next step.
 
-**Delivery**: an acknowledged record outlives one node where the log has three or more: three replicas, two of them in
-sync at each append, and no leader that was not in sync.
+Guarantees: if the log has three or more nodes, an acknowledged record survives the loss of one. That requires three
+replicas, two of them in sync for each append, and no unclean leader election.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from dataclasses import dataclass
 
 from edgewater import limits
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
+from edgewater.text.plurals import count_of
 
 __all__ = [
     "FRAME_BYTES",
@@ -31,12 +31,12 @@ __all__ = [
 ]
 
 FRAME_BYTES = 64 * limits.KIB
-"""Of a produce request, beside its records."""
+"""The allowance for the overhead of a produce request, in addition to its records."""
 REPLICAS = 3
-"""Of each partition, where the log has as many nodes."""
+"""The number of replicas of each partition, provided that the log has that many nodes."""
 IN_SYNC_MIN = 2
 _DATA_MESSAGE_BYTES_MAX = 1_048_588
-"""Of a record batch, frame included: Apache Kafka's default."""
+"""The maximum size of a record batch including its overhead. This is Apache Kafka's default."""
 _IN_SYNC = "min.insync.replicas"
 _UNCLEAN = "unclean.leader.election.enable"
 
@@ -46,17 +46,17 @@ WRITER: Mapping[str, tuple[str, ...]] = {
     LOG_CHECKPOINTS: ("Describe", "DescribeConfigs", "Read", "Write", "Delete"),
     LOG_SHARDS: ("Describe", "DescribeConfigs", "Read"),
 }
-"""Topic -> what a bridge does with it, as kafka-acls names the operations. Records are deleted from the checkpoints."""
+"""The operations that a bridge needs on each topic, as kafka-acls names them. It deletes old checkpoints."""
 READER: Mapping[str, tuple[str, ...]] = {
     LOG_BATCHES: ("Describe", "DescribeConfigs", "Read"),
     LOG_TABLES: ("Describe", "DescribeConfigs", "Read"),
 }
-"""Topic -> what a worker does with it."""
+"""The operations that a worker needs on each topic."""
 
 
 @dataclass(frozen=True)
 class Wanted:
-    """A topic as it is made; an existing one may have more partitions, if it is not the one that orders."""
+    """The settings of a new topic. An existing topic may have more partitions, except for the shard tables."""
 
     partitions: int
     configs: Mapping[str, str]
@@ -64,7 +64,7 @@ class Wanted:
 
 @dataclass(frozen=True)
 class FoundTopic:
-    """A topic as the log describes it: partitions, replicas of the partition that has fewest, settings."""
+    """An existing topic. `replicas` is the lowest replica count of any of its partitions."""
 
     partitions: int
     replicas: int
@@ -72,13 +72,14 @@ class FoundTopic:
 
 
 def wanted_topics(partitions: int) -> dict[str, Wanted]:
-    """Topic -> what it must be like."""
+    """Return the specification of each topic, by name."""
     forever = {
-        # Compaction takes records out, and retention those that the lake does not have yet: workers trim the log.
+        # Compaction would remove records, and retention could remove some that are not in the lake yet. Workers trim
+        # the log instead.
         "cleanup.policy": "delete",
         "retention.ms": "-1",
         "retention.bytes": "-1",
-        # Sessions are forgotten by the log's clock, the same for every reader; devices' clocks may be wrong.
+        # Producer sessions expire by the log's clock, which is the same for every reader. Device clocks may be wrong.
         "message.timestamp.type": "LogAppendTime",
         "max.message.bytes": str(_DATA_MESSAGE_BYTES_MAX),
     }
@@ -92,65 +93,69 @@ def wanted_topics(partitions: int) -> dict[str, Wanted]:
 
 
 def new_configs(replicas: int, defaults: Mapping[str, str]) -> dict[str, str]:
-    """What a new topic with `replicas` must set because the log's `defaults` lose records or stop with one node."""
-    chosen: dict[str, str] = {}
+    """Return the settings that a new topic must override, because `defaults` lose records or block writes if a node
+    fails.
+    """
+    overrides: dict[str, str] = {}
     if not IN_SYNC_MIN <= int(defaults.get(_IN_SYNC, "1")) < replicas:
-        chosen[_IN_SYNC] = str(IN_SYNC_MIN)
+        overrides[_IN_SYNC] = str(IN_SYNC_MIN)
     if defaults.get(_UNCLEAN, "true").lower() != "false":
-        chosen[_UNCLEAN] = "false"
-    return chosen
+        overrides[_UNCLEAN] = "false"
+    return overrides
 
 
-def problem(name: str, wanted: Wanted, found: FoundTopic, brokers: int) -> str | None:
-    """What is wrong with an existing topic of a log with so many `brokers`, or None."""
-    if name == LOG_TABLES and found.partitions != 1:
-        return f"log topic {name} has {found.partitions} partitions; it must have one, which orders the tables"
-    if brokers >= REPLICAS and found.replicas < REPLICAS:
+def problem(name: str, spec: Wanted, actual: FoundTopic, brokers: int) -> str | None:
+    """Return an error message for an existing topic in a cluster with this many `brokers`, or None if it is safe."""
+    if name == LOG_TABLES and actual.partitions != 1:
+        return f"log topic {name} has {actual.partitions} partitions; it must have one, which orders the tables"
+    if brokers >= REPLICAS and actual.replicas < REPLICAS:
         return (
-            f"log topic {name} has {found.replicas} replica{'s' if found.replicas > 1 else ''} and the log has "
+            f"log topic {name} has {count_of(actual.replicas, 'replica')} and the log has "
             f"{brokers} brokers; {REPLICAS} are needed, or the loss of a broker loses records: add replicas with "
             "kafka-reassign-partitions"
         )
-    for key, value in wanted.configs.items():
-        there = found.configs.get(key)
-        if there is None:
+    for key, value in spec.configs.items():
+        actual_value = actual.configs.get(key)
+        if actual_value is None:
             return f"log topic {name}: the log does not say what {key} is, Edgewater needs {value}; is it Kafka?"
         at_least = key == "max.message.bytes"
-        if int(there) < int(value) if at_least else there != value:
-            return _set(name, key, there, value)
-    return _unsafe(name, found)
+        if int(actual_value) < int(value) if at_least else actual_value != value:
+            return _set(name, key, actual_value, value)
+    return _unsafe(name, actual)
 
 
-def _unsafe(name: str, found: FoundTopic) -> str | None:
-    in_sync = int(found.configs.get(_IN_SYNC, "1"))
-    if found.replicas == 1:
+def _unsafe(name: str, actual: FoundTopic) -> str | None:
+    in_sync = int(actual.configs.get(_IN_SYNC, "1"))
+    if actual.replicas == 1:
         return None if in_sync == 1 else _set(name, _IN_SYNC, str(in_sync), "1, it has one replica")
-    if in_sync >= found.replicas:
-        why = f"less than its {found.replicas} replicas, or the loss of any stops writes"
-        return _set(name, _IN_SYNC, str(in_sync), f"{max(1, found.replicas - 1)}, {why}")
-    if found.replicas >= REPLICAS and in_sync < IN_SYNC_MIN:
+    if in_sync >= actual.replicas:
+        reason = f"less than its {actual.replicas} replicas, or the loss of any stops writes"
+        return _set(name, _IN_SYNC, str(in_sync), f"{max(1, actual.replicas - 1)}, {reason}")
+    if actual.replicas >= REPLICAS and in_sync < IN_SYNC_MIN:
         return _set(name, _IN_SYNC, str(in_sync), f"{IN_SYNC_MIN}, or the loss of one replica loses records")
-    if found.configs.get(_UNCLEAN, "true").lower() != "false":
-        return _set(name, _UNCLEAN, found.configs.get(_UNCLEAN, "unknown"), "false, or an election loses records")
+    if actual.configs.get(_UNCLEAN, "true").lower() != "false":
+        return _set(name, _UNCLEAN, actual.configs.get(_UNCLEAN, "unknown"), "false, or an election loses records")
     return None
 
 
-def _set(name: str, key: str, there: str, value: str) -> str:
-    return f"log topic {name} has {key}={there}, Edgewater needs {value}; use kafka-configs --alter"
+def _set(name: str, key: str, actual: str, required: str) -> str:
+    return f"log topic {name} has {key}={actual}, Edgewater needs {required}; use kafka-configs --alter"
 
 
-def missing_right(wanted: Collection[str], held: Collection[str]) -> str | None:
-    """The first operation wanted that is not among those the log says we may do (`DESCRIBE_CONFIGS`), or None; a log
-    without rights says nothing."""
-    names = {operation.replace("_", "").lower() for operation in held}
+def missing_right(required: Collection[str], authorized: Collection[str]) -> str | None:
+    """Return the first required operation that is not among the authorized ones (such as `DESCRIBE_CONFIGS`), or None.
+
+    A log without ACLs reports no operations, which counts as full access.
+    """
+    names = {operation.replace("_", "").lower() for operation in authorized}
     if not names or "all" in names:
         return None
-    return next((operation for operation in wanted if operation.lower() not in names), None)
+    return next((operation for operation in required if operation.lower() not in names), None)
 
 
 def no_right(name: str, operation: str) -> str:
-    """The error for a right that is missing."""
+    """Return the error message for a missing permission on a topic."""
     return (
-        f"no right to {operation} log topic {name}; grant it: kafka-acls --add --allow-principal User:NAME "
+        f"not authorized to {operation} log topic {name}; grant it: kafka-acls --add --allow-principal User:NAME "
         f"--operation {operation} --topic {name}"
     )

@@ -1,9 +1,10 @@
-"""Reads a topic that others write, each partition from where a group's offsets say.
+"""Read a Kafka topic that other applications write, resuming each partition from a group's committed offset.
 
-It is no member of the group: one process reads all partitions. With each offset a note is kept, up to NOTE_BYTES_MAX.
+The reader does not join the group; one process reads all partitions. Each committed offset carries a metadata string
+(`note`) of up to OFFSET_METADATA_BYTES_MAX.
 
-**Bounds**: RECORDS_MAX records at once, 1 MiB of each partition (or one record, where that is larger); every call has
-its timeout.
+Limits: one read returns at most RECORDS_MAX records, and fetches 1 MiB per partition (or one record, if that is
+larger). Every call has a timeout.
 """
 
 from __future__ import annotations
@@ -29,24 +30,24 @@ from .kafka_python import (
 __all__ = ["NOTE_BYTES_MAX", "Position", "TopicReader", "TopicRecord"]
 
 NOTE_BYTES_MAX = 4096
-"""What Kafka keeps with an offset, unless its `offset.metadata.max.bytes` says otherwise."""
+"""The default of Kafka's `offset.metadata.max.bytes`."""
 RECORDS_MAX = 30_000
 _METADATA_AGE_MS = 30_000
-"""After which new partitions are seen."""
+"""New partitions are discovered within this time."""
 _SPUN_S = 0.03
 _PAUSE_S = 1.0
-"""As in `membership.py`: while the server stands still, kafka-python spins."""
+"""The delay after a poll in which kafka-python was spinning because the server is frozen; see `membership.py`."""
 
 
 class Position(NamedTuple):
-    """The next offset to read, and the note that was kept with it."""
+    """The next offset to read, and the metadata that was committed with it."""
 
     offset: int
     note: str = ""
 
 
 class TopicRecord(Protocol):
-    """`timestamp` is when its producer, or the server, says it was written, in ms; -1 or None: neither does."""
+    """A consumed record. `timestamp` is in ms and set by the producer or the server; it is -1 or None if absent."""
 
     offset: int
     timestamp: int | None
@@ -55,12 +56,12 @@ class TopicRecord(Protocol):
 
 
 class TopicReader:
-    """For one thread."""
+    """A Kafka consumer with manually assigned partitions. Not thread-safe."""
 
     def __init__(
         self, bootstrap_servers: str, topic: str, group: str, *, client_id: str, timeout_s: float, identity: str = ""
     ) -> None:
-        """Connects; RetryError when no server answers within 5 s."""
+        """Connect, or raise RetryError if no server responds within 5 s."""
         self._topic = topic
         self._timeout_ms = round(timeout_s * 1000)
         self._consumer = connected(
@@ -81,69 +82,71 @@ class TopicReader:
         unpack_quickly(self._consumer)
 
     def close(self) -> None:
-        """Close the connections."""
         with contextlib.suppress(kafka_errors.KafkaError, OSError):
             self._consumer.close(autocommit=False, timeout_ms=1000)
 
     def partitions(self) -> set[int]:
-        """The topic's partitions; none: there is no such topic."""
+        """Return the topic's partitions. The set is empty if the topic does not exist."""
         with mapped(f"asking for topic {self._topic}"):
             return set(self._consumer.partitions_for_topic(self._topic))
 
     def committed(self, partition: int) -> Position | None:
-        """What the group has committed."""
+        """Return the group's committed offset for the partition, or None."""
         with mapped(f"asking for the offsets of {self._topic}/{partition}"):
-            found = self._consumer.committed(
+            committed = self._consumer.committed(
                 TopicPartition(self._topic, partition), metadata=True, timeout_ms=self._timeout_ms
             )
-        return None if found is None else Position(found.offset, found.metadata or "")
+        return None if committed is None else Position(committed.offset, committed.metadata or "")
 
     def kept(self, partition: int) -> tuple[int, int]:
-        """(offset of the first record that is kept, offset after the last)."""
+        """Return (the offset of the first retained record, the offset after the last record)."""
         key = TopicPartition(self._topic, partition)
         with mapped(f"asking for the offsets of {self._topic}/{partition}"):
             first = self._consumer.beginning_offsets([key], timeout_ms=self._timeout_ms)[key]
             return int(first), int(self._consumer.end_offsets([key], timeout_ms=self._timeout_ms)[key])
 
     def begin(self, offsets: Mapping[int, int]) -> None:
-        """Read these partitions, each from its offset, and no others."""
+        """Read exactly these partitions from now on, each from the given offset."""
         keys = {TopicPartition(self._topic, partition): offset for partition, offset in offsets.items()}
         self._consumer.assign(list(keys))
         for key, offset in keys.items():
             self._consumer.seek(key, offset)
 
     def read(self, wait_s: float) -> dict[int, list[TopicRecord]]:
-        """What has come, by partition; empty after `wait_s` without any."""
-        used_s = time.thread_time()
+        """Return the new records by partition, or nothing if none arrives within `wait_s`."""
+        cpu_before_s = time.thread_time()
         with mapped(f"reading topic {self._topic}"):
-            found = self._consumer.poll(timeout_ms=round(wait_s * 1000), max_records=RECORDS_MAX)
-        if not found and time.thread_time() - used_s > _SPUN_S:
+            fetched = self._consumer.poll(timeout_ms=round(wait_s * 1000), max_records=RECORDS_MAX)
+        if not fetched and time.thread_time() - cpu_before_s > _SPUN_S:
             time.sleep(_PAUSE_S)
-        return {key.partition: records for key, records in found.items()}
+        return {key.partition: records for key, records in fetched.items()}
 
     @property
     def behind(self) -> bool:
-        """Whether there was more when records came last."""
+        """Whether the last fetch showed that more records are available."""
         return any(
             (self._consumer.highwater(key) or 0) > (self._consumer.position(key, timeout_ms=self._timeout_ms) or 0)
             for key in self._consumer.assignment()
         )
 
     def between(self, partition: int, start: int, end: int) -> list[TopicRecord]:
-        """The records from `start`, which is kept, up to, not including, `end`. Afterwards `begin` again."""
-        found: list[TopicRecord] = []
+        """Return the records from `start`, which must not be deleted, up to but excluding `end`.
+
+        Call `assign()` again afterwards.
+        """
+        records: list[TopicRecord] = []
         key = TopicPartition(self._topic, partition)
         self.begin({partition: start})
         deadline_s = time.monotonic() + self._timeout_ms / 1000
         while (self._consumer.position(key, timeout_ms=self._timeout_ms) or 0) < end:
-            found += self.read(0.2).get(partition, [])
+            records += self.read(0.2).get(partition, [])
             if time.monotonic() > deadline_s:
-                raise RetryError(f"no records of {self._topic}/{partition} up to {end} came in time; trying again")
-        return [record for record in found if record.offset < end]
+                raise RetryError(f"no records of {self._topic}/{partition} up to {end} arrived in time; trying again")
+        return [record for record in records if record.offset < end]
 
     def commit(self, positions: Mapping[int, Position]) -> None:
-        """Keep these for the group, all or none."""
-        with mapped(f"keeping the offsets of {self._topic}"):
+        """Commit these offsets for the group atomically."""
+        with mapped(f"committing the offsets of {self._topic}"):
             self._consumer.commit(
                 {
                     TopicPartition(self._topic, partition): OffsetAndMetadata(position.offset, position.note, -1)

@@ -1,9 +1,9 @@
-"""The log's topics: created where they are missing, and checked: settings, replicas, rights.
+"""Create the message log's missing topics, and check their settings, replicas and permissions.
 
-What they must be like is in `topic_checks`. Who asks for what is missing gets it with three replicas, two in sync and
-no unclean election wherever the log has three brokers, whatever its defaults are.
+`topic_checks.py` defines the requirements. If the log has at least three brokers, new topics get three replicas, two in
+sync and no unclean leader election, whatever the cluster's defaults are.
 
-**Delivery**: creating is repeatable; two processes that create at once agree. **Bounds**: each call has its timeout.
+Creating topics is idempotent, and safe if two processes do it at once. Every call has a timeout.
 """
 
 from __future__ import annotations
@@ -37,50 +37,50 @@ _POLL_S = 0.05
 
 
 def ensure(admin: KafkaAdminClient, partitions: int, timeout_s: float) -> None:
-    """Create what is missing, new topics with `partitions`, and check all of them for a bridge.
+    """Create the missing topics with `partitions` partitions, and check all topics for use by a bridge.
 
-    StopError where settings or replicas are unsafe or a right is missing.
+    Raise StopError if settings or replicas are unsafe, or if a permission is missing.
     """
-    wanted = wanted_topics(partitions)
+    specs = wanted_topics(partitions)
     with mapped("creating the log's topics"):
-        known = {topic["name"]: topic["error_code"] for topic in admin.describe_topics(list(wanted))}
-    for name, one in wanted.items():
-        if known.get(name) == kafka_errors.TopicAuthorizationFailedError.errno:
+        error_codes = {topic["name"]: topic["error_code"] for topic in admin.describe_topics(list(specs))}
+    for name, spec in specs.items():
+        if error_codes.get(name) == kafka_errors.TopicAuthorizationFailedError.errno:
             raise StopError(no_right(name, "Describe"))
-        if known.get(name) == kafka_errors.UnknownTopicOrPartitionError.errno:
-            _create(admin, name, one)
+        if error_codes.get(name) == kafka_errors.UnknownTopicOrPartitionError.errno:
+            _create(admin, name, spec)
     with mapped("creating the log's topics"):
-        admin.wait_for_topics(list(wanted), timeout_ms=round(timeout_s * 1000))
-    _check(admin, wanted, WRITER, timeout_s)
-    # Whoever added partitions may have been killed between the two topics.
-    if partition_count(admin, LOG_CHECKPOINTS) < (found := partition_count(admin, LOG_BATCHES)):
-        add_partitions(admin, found, timeout_s)
+        admin.wait_for_topics(list(specs), timeout_ms=round(timeout_s * 1000))
+    _check(admin, specs, WRITER, timeout_s)
+    # A process that was adding partitions may have been killed between the two topics.
+    if partition_count(admin, LOG_CHECKPOINTS) < (batch_partitions := partition_count(admin, LOG_BATCHES)):
+        add_partitions(admin, batch_partitions, timeout_s)
 
 
 def check(admin: KafkaAdminClient) -> None:
-    """Check the topics that a worker reads; RetryError where one is missing, StopError as in `ensure`."""
-    _check(admin, {name: one for name, one in wanted_topics(1).items() if name in READER}, READER)
+    """Check the topics that a worker reads. Raise RetryError if one is missing, and StopError if one is unusable."""
+    _check(admin, {name: spec for name, spec in wanted_topics(1).items() if name in READER}, READER)
 
 
-def _create(admin: KafkaAdminClient, name: str, wanted: Wanted) -> None:
-    """One topic; nothing where somebody else was faster."""
-    replicas, configs = -1, dict(wanted.configs)
+def _create(admin: KafkaAdminClient, name: str, spec: Wanted) -> None:
+    """Create one topic. It is not an error if another process has just created it."""
+    replicas, configs = -1, dict(spec.configs)
 
-    def topic() -> dict[str, dict[str, Any]]:
-        return {name: {"num_partitions": wanted.partitions, "replication_factor": replicas, "configs": configs}}
+    def build_request() -> dict[str, dict[str, Any]]:
+        return {name: {"num_partitions": spec.partitions, "replication_factor": replicas, "configs": configs}}
 
     with contextlib.suppress(kafka_errors.TopicAlreadyExistsError), _allowed(name, "Create"):
         if _brokers(admin) >= REPLICAS:
-            # What the log would make of it; a managed one may have a default of 1.
-            tried = admin.create_topics(topic(), validate_only=True)["topics"][0]
-            replicas = max(REPLICAS, int(tried["replication_factor"]))
-            configs |= new_configs(replicas, _values(tried.get("configs") or {}))
-        admin.create_topics(topic())
+            # A dry run shows the cluster's defaults. A managed cluster may default to one replica.
+            dry_run = admin.create_topics(build_request(), validate_only=True)["topics"][0]
+            replicas = max(REPLICAS, int(dry_run["replication_factor"]))
+            configs |= new_configs(replicas, _values(dry_run.get("configs") or {}))
+        admin.create_topics(build_request())
 
 
 @contextlib.contextmanager
 def _allowed(name: str, operation: str) -> Iterator[None]:
-    """A right that is missing, as StopError with its name; that a topic exists is for the caller."""
+    """Translate errors, naming the missing permission if there is one. TopicAlreadyExistsError is passed on."""
     try:
         with mapped(f"{operation} log topic {name}"):
             yield
@@ -95,7 +95,7 @@ def _allowed(name: str, operation: str) -> Iterator[None]:
 
 
 def _brokers(admin: KafkaAdminClient) -> int:
-    """Brokers of the log, those that are down just now with them."""
+    """Return the number of brokers, including those that are currently down."""
     return len(admin.describe_cluster()["brokers"])
 
 
@@ -104,30 +104,33 @@ def _values(configs: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
 
 
 def _check(
-    admin: KafkaAdminClient, wanted: Mapping[str, Wanted], rights: Mapping[str, tuple[str, ...]], timeout_s: float = 0.0
+    admin: KafkaAdminClient,
+    specs: Mapping[str, Wanted],
+    operations: Mapping[str, tuple[str, ...]],
+    timeout_s: float = 0.0,
 ) -> None:
-    topics = _all_known(admin, list(wanted), timeout_s)
-    for name in wanted:
-        missing = missing_right(rights[name], topics[name].get("authorized_operations") or ())
+    topics = _all_known(admin, list(specs), timeout_s)
+    for name in specs:
+        missing = missing_right(operations[name], topics[name].get("authorized_operations") or ())
         if missing:
             raise StopError(no_right(name, missing))
     with mapped("reading the settings of the log's topics"):
         brokers = _brokers(admin)
-        found = admin.describe_configs(
-            [ConfigResource(ConfigResourceType.TOPIC, name) for name in wanted], config_filter="all"
+        configs = admin.describe_configs(
+            [ConfigResource(ConfigResourceType.TOPIC, name) for name in specs], config_filter="all"
         )["topic"]
-    for name, one in wanted.items():
-        if not found.get(name):
-            raise RetryError(f"the log does not tell the settings of {name} yet; trying again")
-        parts = topics[name]["partitions"]
-        replicas = min(len(part["replica_nodes"]) for part in parts)
-        wrong = problem(name, one, FoundTopic(len(parts), replicas, _values(found[name])), brokers)
-        if wrong:
-            raise StopError(wrong)
+    for name, spec in specs.items():
+        if not configs.get(name):
+            raise RetryError(f"the log does not report the settings of {name} yet; trying again")
+        partitions = topics[name]["partitions"]
+        replicas = min(len(partition["replica_nodes"]) for partition in partitions)
+        message = problem(name, spec, FoundTopic(len(partitions), replicas, _values(configs[name])), brokers)
+        if message:
+            raise StopError(message)
 
 
 def _all_known(admin: KafkaAdminClient, names: list[str], timeout_s: float) -> dict[str, dict[str, Any]]:
-    """Each topic as described; a node learns of new ones a moment after another has made them."""
+    """Describe the topics, retrying until the timeout, because nodes learn of a new topic with a short delay."""
     deadline = time.monotonic() + timeout_s
     while True:
         with mapped("asking about the log's topics"):
@@ -144,7 +147,7 @@ def _all_known(admin: KafkaAdminClient, names: list[str], timeout_s: float) -> d
 
 
 def add_partitions(admin: KafkaAdminClient, count: int, timeout_s: float) -> None:
-    """Give batches and checkpoints `count` partitions; the checkpoints first, so that no batches are without."""
+    """Grow the topics to `count` partitions. Checkpoints come first, so that every batch partition has them."""
     for name in (LOG_CHECKPOINTS, LOG_BATCHES):
         if partition_count(admin, name) >= count:
             continue
@@ -152,29 +155,28 @@ def add_partitions(admin: KafkaAdminClient, count: int, timeout_s: float) -> Non
             try:
                 admin.create_partitions({name: count}, timeout_ms=round(timeout_s * 1000))
             except kafka_errors.InvalidPartitionsError:
-                if partition_count(admin, name) < count:  # else somebody else was faster
+                if partition_count(admin, name) < count:  # otherwise another process added them first
                     raise
         deadline = time.monotonic() + timeout_s
         while partition_count(admin, name) < count:
             if time.monotonic() > deadline:
-                raise RetryError(f"{name} does not have {count} partitions after {timeout_s:g} s; look again later")
+                raise RetryError(f"{name} does not have {count} partitions after {timeout_s:g} s; check again later")
             time.sleep(_POLL_S)
 
 
 def described(admin: KafkaAdminClient, topic: str) -> dict[str, Any]:
-    """What the log says of a topic, as kafka-python gives it."""
+    """Return kafka-python's description of the topic."""
     with mapped(f"asking about log topic {topic}"):
-        found: dict[str, Any] = admin.describe_topics([topic])[0]
-        if found["error_code"]:
-            raise kafka_errors.for_code(found["error_code"])(topic)
-    return found
+        description: dict[str, Any] = admin.describe_topics([topic])[0]
+        if description["error_code"]:
+            raise kafka_errors.for_code(description["error_code"])(topic)
+    return description
 
 
 def partition_count(admin: KafkaAdminClient, topic: str) -> int:
-    """How many partitions the topic has."""
     return len(described(admin, topic)["partitions"])
 
 
 def topic_id(admin: KafkaAdminClient, topic: str) -> str:
-    """The id the log gave the topic when it was created, as hexadecimal digits: a recreated topic has another."""
+    """Return the topic's id in hexadecimal. A recreated topic has a different id."""
     return str(described(admin, topic)["topic_id"]).replace("-", "")

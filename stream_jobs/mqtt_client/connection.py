@@ -1,13 +1,16 @@
-"""An MQTT connection driven by its owner's loop: nothing is read from the socket unless asked for.
+"""An MQTT connection that is driven by its owner's event loop, and reads from the socket only when asked to.
 
-MQTT 3.1.1 or 5, clean session, QoS 1. There is no network thread: `read` hands each message to the receiver at once
-and stops when the receiver is full, so a slow log slows the broker down instead of filling memory. Only the socket is
-made in a thread of its own, since a host that is away takes seconds, and other brokers are not to wait for it.
+It uses MQTT 3.1.1 or 5, a clean session and QoS 1. There is no network thread. `read()` passes each message straight to
+the receiver and stops when the receiver is full, so a slow log applies backpressure to the broker instead of filling
+memory. Only the socket is opened in a separate thread, because an unreachable host takes seconds and must not delay
+other brokers.
 
-**Delivery**: a message is acknowledged to the broker when it was handed over; what is lost here the device still
-has, until it is told an acknowledgement. **Bounds**: one packet of PACKET_BYTES_MAX in memory,
-PUBLISHES_MAX answers not yet acknowledged by the broker, STUCK_S until a broker that acknowledges none of them is given
-up; with MQTT 5 RECEIVE_MAX messages not yet acknowledged here; connecting again waits 0.1 to 5 s.
+Guarantees: a message is acknowledged to the broker once it has been passed to the receiver. If it is lost after that,
+the device still has it, until the bridge acknowledges it.
+
+Limits: one packet of up to PACKET_BYTES_MAX is in memory. At most PUBLISHES_MAX outgoing messages are unacknowledged,
+and the connection is dropped if the broker then acknowledges none of them for STUCK_S. With MQTT 5, at most RECEIVE_MAX
+incoming messages are unacknowledged. Reconnects back off from 0.1 to 5 s.
 """
 
 from __future__ import annotations
@@ -41,14 +44,14 @@ _RETRY_S = (0.1, 5.0)
 _FAILED = 0x80
 
 _SAID = frozenset(range(0x81, 0x100))
-"""Reasons that only a broker gives; paho itself uses 0x80."""
+"""The failure codes that can only come from a broker. paho itself uses 0x80."""
 
 Receiver = Callable[[str, bytes], bool]
-"""Takes (topic, payload) and says whether there is room for more."""
+"""Takes (topic, payload) and returns whether there is capacity for more messages."""
 
 
 class MqttConnection:
-    """One connection with its subscriptions, made again whenever it breaks. `state` is for people."""
+    """A connection and its subscriptions, restored whenever it breaks. `state` is shown in the status."""
 
     def __init__(
         self,
@@ -60,8 +63,10 @@ class MqttConnection:
         version: str = "3.1.1",
         identity: str = "",
     ) -> None:
-        """`identity` names the folder of the certificate that is shown to an mqtts broker; empty: none is, and the
-        system's authorities are trusted."""
+        """`identity` is the folder with the client certificate for an mqtts broker.
+
+        If it is empty, no certificate is presented and the system's CAs are trusted.
+        """
         address = parse_mqtt_url(url)
         self._host, self._port, self.name = address.host, address.port, address.place
         self._version = version
@@ -79,7 +84,7 @@ class MqttConnection:
         self._told = ""
         self.state = "disconnected"
         self.unread = False
-        """Whether `read` has stopped before the end of what was there: then the socket may wake no poll."""
+        """Whether `read()` stopped early. Buffered messages may then remain, and they do not wake up `poll`."""
         self.connects = 0
         client = PahoClient(client_id, version=version, persistent=self.persistent)
         if address.tls:
@@ -94,15 +99,17 @@ class MqttConnection:
         self._client = client
 
     persistent = False
-    """Whether the broker keeps the session while we are away: then the client id is stable, and messages are
-    acknowledged by hand."""
+    """Whether the broker keeps the session between connections.
+
+    If so, the client id is stable and messages are acknowledged manually.
+    """
 
     # paho's callbacks, all called from within `read`, `write`, `tick` or `close`
 
-    def _on_socket_open(self, _client: Any, _userdata: Any, opened: Any) -> None:
+    def _on_socket_open(self, _client: Any, _userdata: Any, sock: Any) -> None:
         self._client.opened()
         with contextlib.suppress(OSError):
-            opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def _on_connect(self, _client: Any, _userdata: Any, _flags: Any, code: Any, properties: Any) -> None:
         if code.is_failure:
@@ -116,17 +123,17 @@ class MqttConnection:
         self._ask()
 
     def _ask(self) -> None:
-        """Ask the broker for the filters that are wanted and not asked for yet, and give up those no longer wanted."""
-        under_way = {name for names in self._asked.values() for name in names}
-        new = [name for name in self._wanted if name not in self._subscribed and name not in under_way]
-        gone = sorted(self._subscribed.difference(self._wanted))
+        """Subscribe to the filters that have not been requested yet, and unsubscribe from those that were removed."""
+        pending = {name for names in self._asked.values() for name in names}
+        new = [name for name in self._wanted if name not in self._subscribed and name not in pending]
+        removed = sorted(self._subscribed.difference(self._wanted))
         if new:
             _, message_id = self._client.subscribe([(name, 1) for name in new])
             if message_id is not None:
                 self._asked[message_id] = new
-        if gone:
-            self._client.unsubscribe(gone)
-            self._subscribed.difference_update(gone)
+        if removed:
+            self._client.unsubscribe(removed)
+            self._subscribed.difference_update(removed)
         if not self._asked and self.state == "subscribing":
             self._stands()
 
@@ -158,20 +165,20 @@ class MqttConnection:
 
     def _on_disconnect(self, _client: Any, _userdata: Any, _flags: Any, code: Any, _properties: Any) -> None:
         if self.state in ("connected", "subscribing"):
-            what = f"{code}; {advice(code.value)}" if self._version == "5" and code.value in _SAID else f"{code}"
-            _log.warning("MQTT connection to %s is gone (%s)", self.name, what)
+            reason = f"{code}; {advice(code.value)}" if self._version == "5" and code.value in _SAID else f"{code}"
+            _log.warning("MQTT connection to %s was lost (%s)", self.name, reason)
         elif self.state == "connecting":
             self._tell(self._client.refusal or closed_unanswered(self._version))
         if self.state != "paused":
             self.state = "disconnected"
 
     def _take(self, message: Publish) -> None:
-        """Hand it over; what is handed over is acknowledged at the end of `read`."""
+        """Pass the message to the receiver. It is acknowledged at the end of `read()`."""
         self._room = self._receiver(message.topic, message.payload)
         if message.qos:
             self._to_acknowledge.append(message.packet_id)
 
-    # For the loop
+    # Interface for the event loop
 
     @property
     def connected(self) -> bool:
@@ -179,62 +186,64 @@ class MqttConnection:
         return self.state == "connected"
 
     def subscribe(self, filters: list[str]) -> None:
-        """From now on these filters, on this connection (only what differs is asked for) and on each later one."""
+        """Replace the topic filters for this and all later connections. Only the differences are sent to the broker."""
         self._wanted = list(filters)
         if self.state in ("connected", "subscribing"):
             self._ask()
 
     def fileno(self) -> int:
-        """The socket to wait for, or -1."""
-        found = self._client.socket()
-        return -1 if found is None else found.fileno()
+        """Return the socket's file descriptor, or -1 if there is no socket."""
+        sock = self._client.socket()
+        return -1 if sock is None else sock.fileno()
 
     @property
     def wants_write(self) -> bool:
-        """Whether something waits to be sent."""
+        """Whether outgoing data is queued."""
         return self._client.want_write()
 
     def register(self, poll: select.poll, *, reading: bool) -> None:
-        """Wait for the socket: for messages where they are read, else only for its end."""
-        if (number := self.fileno()) >= 0:
-            # Until the subscriptions stand there is nothing to hold back.
-            wanted = select.POLLIN if reading or not self.connected else select.POLLRDHUP
-            poll.register(number, wanted | (select.POLLOUT if self.wants_write else 0))
+        """Register the socket with `poll`: for incoming data if `reading`, otherwise only for a hang-up."""
+        if (fd := self.fileno()) >= 0:
+            # Always read until the subscriptions are confirmed, since there are no messages to hold back yet.
+            events = select.POLLIN if reading or not self.connected else select.POLLRDHUP
+            poll.register(fd, events | (select.POLLOUT if self.wants_write else 0))
 
-    def exchange(self, ready: dict[int, int], messages_max: int, room: Callable[[], bool]) -> None:
-        """Write and read where `ready` (descriptor -> events of `poll`) says so, or messages were left unread."""
+    def exchange(self, ready: dict[int, int], messages_max: int, has_capacity: Callable[[], bool]) -> None:
+        """Write and read if the socket is ready or messages are buffered. `ready` maps descriptors to `poll` events."""
         events = ready.get(self.fileno(), 0)
         if events & select.POLLOUT:
             self.write()
-        if self.unread and room():
+        if self.unread and has_capacity():
             self.read(messages_max)
         elif events & ~select.POLLOUT:
-            if room() or not self.connected:
+            if has_capacity() or not self.connected:
                 self.read(messages_max)
             elif events & (select.POLLRDHUP | select.POLLHUP | select.POLLERR):
                 self.give_up()
 
     def read(self, messages_max: int) -> int:
-        """Hand over what has arrived, at most about `messages_max` and while the receiver has room."""
-        received, client = 0, self._client
-        self._room, self.unread = True, False
+        """Pass up to `messages_max` messages to the receiver while it has capacity, and return how many were passed."""
+        received = 0
+        client = self._client
+        self._room = True
+        self.unread = False
         try:
             while client.socket() is not None:
                 if not self._room or received >= messages_max:
                     self.unread = True
                     break
-                found = client.incoming.next()
-                if isinstance(found, Publish):
+                packet = client.incoming.next()
+                if isinstance(packet, Publish):
                     received += 1
-                    self._take(found)
-                elif found is not None:
-                    client.give(found)
+                    self._take(packet)
+                elif packet is not None:
+                    client.give(packet)
                 elif not client.fill():
                     break
         except OSError:
             client.end()
         except DecodeError as error:
-            self._tell(f"sends what is no MQTT {self._version} ({error}); check the setting mqtt")
+            self._tell(f"sends data that is not MQTT {self._version} ({error}); check the setting mqtt")
             self._drop("disconnected")
         if self._to_acknowledge:
             client.acknowledge(self._to_acknowledge)
@@ -242,28 +251,28 @@ class MqttConnection:
         return received
 
     def write(self) -> None:
-        """Send what waits, as far as the socket takes it."""
+        """Send as much of the queued data as the socket accepts."""
         self._client.loop_write()
 
     def tick(self, now_s: float) -> None:
-        """Keep the connection alive; connect again when it is time to. Call about every second at least."""
+        """Keep the connection alive, and reconnect when due. Call this at least about once a second."""
         if self._attempt is not None:
             if self._attempt.done:
                 self._begin(now_s, self._attempt)
         elif self._client.socket() is not None:
             self._client.loop_misc()
             if self.state in ("connecting", "subscribing") and now_s > self._answer_until_s:
-                self._tell("does not answer; check that it is an MQTT broker, and works")
+                self._tell("does not answer; check that it is a working MQTT broker")
                 self._drop("disconnected")
             elif self._stuck_since_s is not None and now_s - self._stuck_since_s > STUCK_S:
-                self._tell(f"acknowledges nothing for {STUCK_S:g} s; check that it works")
+                self._tell(f"has acknowledged nothing for {STUCK_S:g} s; check that it works")
                 self._drop("disconnected")
         elif now_s >= self._retry_at_s:
             self.state = "connecting"
             self._attempt = self._client.begin(self._host, self._port)
 
     def _begin(self, now_s: float, attempt: ConnectAttempt) -> None:
-        """The socket is made, or could not be."""
+        """Send CONNECT over the attempt's socket, or report why the attempt failed."""
         self._attempt = None
         self._retry_at_s = now_s + self._backoff.next_s()
         self._answer_until_s = now_s + _ANSWER_TIMEOUT_S
@@ -275,31 +284,31 @@ class MqttConnection:
             except (OSError, ValueError) as failure:
                 error = failure
         if isinstance(error, ssl.SSLError):
-            self._tell(f"cannot be spoken to with TLS: {explained(error)}")
+            self._tell(f"cannot be reached over TLS: {explained(error)}")
         else:
             reason = getattr(error, "strerror", None) or error
             self._tell(f"cannot be reached: {reason}; check the setting mqtt, and that the broker runs")
         self.state = "unreachable"
 
     def _tell(self, problem: str) -> None:
-        """Say what is wrong with the broker once, not at each attempt, and again when it changes."""
+        """Log a problem with the broker, unless it is the same as on the previous attempt."""
         if problem != self._told:
             _log.warning("MQTT broker %s %s; trying again", self.name, problem)
         self._told = problem
 
     def pause(self) -> None:
-        """Disconnect, for as long as `tick` is not called: the broker keeps nothing for a clean session."""
+        """Disconnect until `tick()` is called again. The broker queues nothing for a clean session."""
         if self.state != "paused":
             self._drop("paused")
 
     def give_up(self) -> None:
-        """The other side has ended the connection while nobody reads: forget it, with what was left to read."""
+        """Drop a connection that the broker closed while reading was suspended, along with its unread messages."""
         if self.state in ("connected", "subscribing"):
-            _log.warning("MQTT connection to %s is gone while nothing was read", self.name)
+            _log.warning("MQTT connection to %s was lost while reading was suspended", self.name)
         self._drop("disconnected")
 
     def publish(self, topic: str, payload: bytes) -> bool:
-        """Send with QoS 1, not retained; False: not connected, or too many are unanswered."""
+        """Publish with QoS 1, not retained. Return False if disconnected or if too many messages are unacknowledged."""
         if not self.connected:
             return False
         sent = self._client.send(topic, payload)
@@ -308,12 +317,11 @@ class MqttConnection:
         return sent
 
     def tell(self, topic: str, payload: bytes) -> None:
-        """Send with QoS 0, or not at all: nothing is kept for a later connection."""
+        """Publish with QoS 0 if connected. Nothing is queued for a later connection."""
         if self.connected:
             self._client.publish(topic, payload)
 
     def close(self) -> None:
-        """Disconnect for good."""
         self._drop("closed")
 
     def _drop(self, state: str) -> None:
@@ -324,6 +332,7 @@ class MqttConnection:
             self._attempt = None
         self._client.disconnect()
         self._client.loop_write()  # closes the socket once the packet is out
-        if self._client.socket() is not None:  # the broker takes nothing: end the connection ourselves
+        if self._client.socket() is not None:  # the broker is not reading, so close the socket from this side
             self._client.end()
-        self.state, self.unread = state, False
+        self.state = state
+        self.unread = False

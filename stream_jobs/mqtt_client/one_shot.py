@@ -1,6 +1,6 @@
-"""paho as this room uses it: a client that connects once.
+"""A paho client that connects once and never reconnects or resends.
 
-**Delivery**: nothing is sent again. **Bounds**: `timeout_s` to connect, and to agree on TLS.
+`timeout_s` applies to the TCP connect and to the TLS handshake.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ __all__ = ["MqttClient"]
 
 
 class MqttClient(paho.Client):
-    """Clean session, MQTT 3.1.1, with TLS where there is a `context`. `name` begins its client id."""
+    """An MQTT 3.1.1 client with a clean session. It uses TLS if `context` is given. `name` prefixes its client id."""
 
     def __init__(self, name: str, context: ssl.SSLContext | None, timeout_s: float) -> None:
         self.id = f"{name}-{secrets.token_hex(6)}"
@@ -28,6 +28,6 @@ class MqttClient(paho.Client):
             self.tls_set_context(context)
 
     def _ssl_wrap_socket(self, tcp_sock: socket.socket) -> ssl.SSLSocket:
-        """Paho would leave the socket of a handshake that fails to the collector."""
+        """Close the socket if the handshake fails. paho would leave that to the garbage collector."""
         assert self._ssl_context is not None, "called for TLS only"
         return secured(tcp_sock, self._ssl_context, self._host, self.connect_timeout)

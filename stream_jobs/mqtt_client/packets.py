@@ -1,13 +1,14 @@
-"""Bytes from an MQTT broker (3.1.1 or 5) cut into packets, and a PUBLISH read from one. Pure.
+"""Split the byte stream from an MQTT broker (3.1.1 or 5) into packets, and parse PUBLISH packets. No I/O.
 
-paho asks the system for each packet in three calls and makes several objects of it: 40 % of what a message of a
-third-party device cost. So the bytes come in big pieces, PUBLISH packets are read here, and every other packet is given
-to paho as it is.
+paho makes three system calls and several objects for each packet, which was 40 % of the cost of a third-party message.
+So the socket is read in large chunks, PUBLISH packets are parsed here, and all other packets go to paho unchanged.
 
-**Delivery**: bytes are taken out once, in order; bytes that are no MQTT are a DecodeError, after which the connection
-cannot be used. **Bounds**: PACKET_BYTES_MAX and one piece read, whatever the broker lets through (MQTT's own limit is
-256 MiB): of a longer PUBLISH the payload's beginning is kept, longer than any reader takes, and the rest is thrown away
-as it comes.
+Guarantees: bytes are consumed once and in order. Invalid bytes raise DecodeError, after which the connection is
+unusable.
+
+Limits: at most PACKET_BYTES_MAX plus one chunk is buffered, whatever the broker lets through (MQTT allows 256 MiB). A
+longer PUBLISH is truncated, and the rest is discarded as it arrives. The truncated payload is still longer than any
+receiver accepts.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ __all__ = ["PACKET_BYTES_MAX", "Packets", "Publish"]
 
 PACKET_BYTES_MAX = MIB + 128 * 1024
 _TOPIC_BYTES_MAX = 65_535
-assert PACKET_BYTES_MAX > LOG_RECORD_BYTES_MAX + _TOPIC_BYTES_MAX, "what is cut has to be refused by who reads it"
+assert PACKET_BYTES_MAX > LOG_RECORD_BYTES_MAX + _TOPIC_BYTES_MAX, "receivers must reject a truncated payload"
 _PUBLISH = 0x30
 _LENGTH_BYTES_MAX = 4
 
 
 class Publish(msgspec.Struct, frozen=True, gc=False):
-    """One PUBLISH. `packet_id` is 0 for QoS 0. A topic that is no UTF-8 has its bytes escaped."""
+    """A PUBLISH packet. `packet_id` is 0 for QoS 0. Invalid UTF-8 in the topic is backslash-escaped."""
 
     topic: str
     payload: bytes
@@ -38,109 +39,114 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
 
 
 class Packets:
-    """The bytes of one connection that have come and were not taken."""
+    """The bytes that one connection has received but not parsed yet."""
 
     def __init__(self, version_5: bool = False) -> None:
         self._properties = version_5
         self._bytes = b""
         self._at = 0
         self._cut = b""
-        """The beginning of a packet that is too long, while its rest comes."""
+        """The start of an oversized packet, retained while the rest of it is discarded."""
         self._rest = 0
 
     def __len__(self) -> int:
         return len(self._bytes) - self._at
 
     def add(self, data: bytes) -> None:
-        """What came after all that was added before."""
+        """Append received bytes."""
         self._bytes = self._bytes[self._at :] + data if self else data
         self._at = 0
 
     def clear(self) -> None:
-        """Forget everything: another connection begins."""
+        """Discard all buffered bytes, for a new connection."""
         self._bytes, self._at = b"", 0
         self._cut, self._rest = b"", 0
 
     def next(self) -> Publish | bytes | None:
-        """Take the packet at the head: a PUBLISH read, another one as it is; None: more bytes have to come first.
+        """Remove and return the next packet: a parsed PUBLISH, the raw bytes of another packet, or None if it is
+        incomplete.
 
-        DecodeError for what cannot be MQTT.
+        Raise DecodeError if the bytes are not valid MQTT.
         """
         if self._cut:
             return self._passed()
         data, start = self._bytes, self._at
         try:
-            first = data[start]
-            length, at, shift = data[start + 1], start + 2, 7
+            header_byte = data[start]
+            length, position, shift = data[start + 1], start + 2, 7
             if length & 0x80:
                 length &= 0x7F
                 while True:
                     if shift == 7 * _LENGTH_BYTES_MAX:
                         raise DecodeError("the length of an MQTT packet has more than 4 bytes")
-                    byte = data[at]
+                    byte = data[position]
                     length |= (byte & 0x7F) << shift
-                    at, shift = at + 1, shift + 7
+                    position, shift = position + 1, shift + 7
                     if not byte & 0x80:
                         break
         except IndexError:
             return None
-        end = at + length
+        end = position + length
         if length > PACKET_BYTES_MAX:
-            return self._long(first, at, end)
+            return self._long(header_byte, position, end)
         if end > len(data):
             return None
         self._at = end
-        return _publish(data, first, at, end, self._properties) if first & 0xF0 == _PUBLISH else data[start:end]
+        return (
+            _publish(data, header_byte, position, end, self._properties)
+            if header_byte & 0xF0 == _PUBLISH
+            else data[start:end]
+        )
 
-    def _long(self, first: int, at: int, end: int) -> Publish | None:
-        """Keep the beginning of a packet over PACKET_BYTES_MAX once it is there."""
-        if first & 0xF0 != _PUBLISH:
-            raise DecodeError(f"an MQTT packet of {end - at} bytes that is no PUBLISH")
-        kept = at + PACKET_BYTES_MAX
-        if kept > len(self._bytes):
+    def _long(self, header_byte: int, position: int, end: int) -> Publish | None:
+        """Save the first PACKET_BYTES_MAX bytes of an oversized packet once they have arrived."""
+        if header_byte & 0xF0 != _PUBLISH:
+            raise DecodeError(f"an MQTT packet of {end - position} bytes that is not a PUBLISH")
+        cut_at = position + PACKET_BYTES_MAX
+        if cut_at > len(self._bytes):
             return None
-        self._cut, self._rest, self._at = bytes([first]) + self._bytes[at:kept], end - kept, kept
+        self._cut, self._rest, self._at = bytes([header_byte]) + self._bytes[position:cut_at], end - cut_at, cut_at
         return self._passed()
 
     def _passed(self) -> Publish | None:
-        """Throw away what has come of the packet's rest; the PUBLISH when that was all."""
-        passed = min(self._rest, len(self))
-        self._at, self._rest = self._at + passed, self._rest - passed
+        """Discard the buffered excess of an oversized packet. Return the truncated PUBLISH once it is complete."""
+        discarded = min(self._rest, len(self))
+        self._at, self._rest = self._at + discarded, self._rest - discarded
         if self._rest:
             return None
-        cut, self._cut = self._cut, b""
-        return _publish(cut, cut[0], 1, len(cut), self._properties)
+        truncated, self._cut = self._cut, b""
+        return _publish(truncated, truncated[0], 1, len(truncated), self._properties)
 
 
-def _publish(data: bytes, first: int, at: int, end: int, properties: bool) -> Publish:
-    qos = (first >> 1) & 3
-    topic_at = at + 2
-    topic_end = topic_at + int.from_bytes(data[at:topic_at])
+def _publish(data: bytes, header_byte: int, position: int, end: int, has_properties: bool) -> Publish:
+    qos = (header_byte >> 1) & 3
+    topic_at = position + 2
+    topic_end = topic_at + int.from_bytes(data[position:topic_at])
     id_end = payload_at = topic_end + 2 if qos else topic_end
-    if properties:
-        # MQTT 5: their length and they themselves, of which nothing is needed: no alias was allowed to the broker.
+    if has_properties:
+        # Skip the MQTT 5 properties. None is needed, because the broker is not allowed to use topic aliases.
         payload_at = _after_properties(data, id_end, end)
     if payload_at > end or qos > 1:
         raise DecodeError(
-            f"a PUBLISH of {end - at} bytes with QoS {qos} that holds no topic and packet id, or QoS above 1"
+            f"a PUBLISH of {end - position} bytes with QoS {qos} lacks a topic or packet id, or has QoS above 1"
         )
     return Publish(
         str(data[topic_at:topic_end], "utf-8", "backslashreplace"),
         data[payload_at:end],
         int.from_bytes(data[topic_end:id_end]),
         qos,
-        first & 8 != 0,
-        first & 1 != 0,
+        header_byte & 8 != 0,
+        header_byte & 1 != 0,
     )
 
 
-def _after_properties(data: bytes, at: int, end: int) -> int:
-    """Where the payload begins; beyond `end` where that cannot be read."""
+def _after_properties(data: bytes, position: int, end: int) -> int:
+    """Return the position of the payload, or one beyond `end` if the length of the properties is invalid."""
     length = shift = 0
-    while at < end and shift < 7 * _LENGTH_BYTES_MAX:
-        byte = data[at]
+    while position < end and shift < 7 * _LENGTH_BYTES_MAX:
+        byte = data[position]
         length |= (byte & 0x7F) << shift
-        at, shift = at + 1, shift + 7
+        position, shift = position + 1, shift + 7
         if not byte & 0x80:
-            return at + length
+            return position + length
     return end + 1

@@ -1,4 +1,4 @@
-"""paho as the bridge uses it: one loop for everything, packets read by `mqtt_packets.py`, sockets made in a thread."""
+"""Adapt paho to an external event loop. `packets.py` splits the packets, and sockets are opened in a thread."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ RECEIVE_MAX = 1000
 _KEEPALIVE_S = 60
 _CONNECT_TIMEOUT_S = 3.0
 _ANSWER_EXPIRES_S = 60
-"""Of an acknowledgement on its way to a device (MQTT 5): it will have asked again long before."""
+"""The MQTT 5 expiry of an acknowledgement to a device. The device will have asked again long before that."""
 _NEVER_EXPIRES = 0xFFFFFFFF
-"""A session's expiry (MQTT 5) that is none, as in MQTT 3.1.1."""
+"""The MQTT 5 session expiry that means never, which matches MQTT 3.1.1."""
 _PUBACK = struct.Struct("!BBH")
 _READ_BYTES = 64 * 1024
 
 
 class PahoClient(paho.Client):
-    """paho, whose socket is made in a thread, and which is given what it reads packet by packet."""
+    """A paho client whose socket is opened in a thread, and which is fed incoming packets one at a time."""
 
     def __init__(self, client_id: str, *, version: str, persistent: bool) -> None:
-        """`persistent`: the broker keeps the session while we are away, so the client id is the same each time."""
+        """If `persistent`, the broker keeps the session between connections, and the client id has no random suffix."""
         self._version_5 = version == "5"
         super().__init__(
             CallbackAPIVersion.VERSION2,
@@ -55,10 +55,10 @@ class PahoClient(paho.Client):
         self._packet = b""
         self._ended = False
         self.refusal = ""
-        """What the broker said of our certificate last: with TLS 1.3 it does so after the handshake."""
+        """The broker's last TLS error, such as a rejected certificate. With TLS 1.3 it arrives after the handshake."""
 
     def begin(self, host: str, port: int) -> ConnectAttempt:
-        """Begin to connect; `reconnect` goes on when the attempt is done."""
+        """Start opening the socket in a thread. Call `reconnect()` when the attempt is done."""
         options: dict[str, Any] = {}
         if self._version_5:
             properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
@@ -72,27 +72,27 @@ class PahoClient(paho.Client):
         return attempt
 
     def prepare(self) -> None:
-        """Make the socket (TCP and TLS); OSError or ValueError when that fails."""
-        made: Any = socket.create_connection((self._host, self._port), timeout=_CONNECT_TIMEOUT_S)
+        """Open the TCP connection and do the TLS handshake. Raise OSError or ValueError on failure."""
+        sock: Any = socket.create_connection((self._host, self._port), timeout=_CONNECT_TIMEOUT_S)
         if self._ssl_context is not None:
-            made = secured(made, self._ssl_context, self._host, _CONNECT_TIMEOUT_S)
-        self.prepared = made
+            sock = secured(sock, self._ssl_context, self._host, _CONNECT_TIMEOUT_S)
+        self.prepared = sock
 
     def _create_socket(self) -> Any:
         prepared, self.prepared = self.prepared, None
         return prepared
 
     def keep_to(self, receive_maximum: int) -> None:
-        """Have no more messages in flight than the broker takes; before the first is sent."""
+        """Apply the broker's Receive Maximum. Call this before the first publish."""
         self._max_inflight_messages = min(PUBLISHES_MAX, receive_maximum)
 
     def opened(self) -> None:
-        """A new connection begins."""
+        """Reset the read state for a new connection."""
         self.incoming.clear()
         self._packet, self._ended = b"", False
 
     def fill(self) -> bool:
-        """Take more bytes from the socket; False: none are there now. OSError when none will ever be."""
+        """Read from the socket into `incoming`. Return False if no data is available; raise OSError if it is closed."""
         try:
             data = super()._sock_recv(_READ_BYTES)
         except BlockingIOError:
@@ -106,20 +106,20 @@ class PahoClient(paho.Client):
         return True
 
     def give(self, packet: bytes) -> None:
-        """Have paho read this one packet, and none after it."""
+        """Make paho process exactly this packet."""
         self._packet = packet
         self.loop_read()
 
     def end(self) -> None:
-        """Have paho find that the connection is gone, and close it."""
+        """Make paho see the end of the stream, so that it closes the connection."""
         self._packet, self._ended = b"", True
         self.loop_read()
 
     def _sock_recv(self, bufsize: int) -> bytes:
-        found, self._packet = self._packet[:bufsize], self._packet[bufsize:]
-        if not found and not self._ended:
+        data, self._packet = self._packet[:bufsize], self._packet[bufsize:]
+        if not data and not self._ended:
             raise BlockingIOError
-        return found
+        return data
 
     def _sock_send(self, buf: Any) -> int:
         try:
@@ -128,11 +128,11 @@ class PahoClient(paho.Client):
             raise
         except OSError:
             with contextlib.suppress(OSError):
-                self.fill()  # for what it said before it closed
+                self.fill()  # to read a TLS error that the broker sent before closing
             raise
 
     def send(self, topic: str, payload: bytes) -> bool:
-        """Publish with QoS 1, not retained; False: too many are unanswered."""
+        """Publish with QoS 1, not retained. Return False if too many messages are unacknowledged."""
         properties = None
         if self._version_5:
             properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]
@@ -140,15 +140,15 @@ class PahoClient(paho.Client):
         return self.publish(topic, payload, qos=1, properties=properties).rc == MQTTErrorCode.MQTT_ERR_SUCCESS
 
     def acknowledge(self, packet_ids: Sequence[int]) -> None:
-        """PUBACK each of these, in this order."""
+        """Send a PUBACK for each packet id, in order."""
         acknowledgements = b"".join(_PUBACK.pack(0x40, 2, packet_id) for packet_id in packet_ids)
         if acknowledgements:
-            # `ack` would write each with a system call of its own, a quarter of what a message costs.
+            # paho's `ack()` makes one system call per PUBACK, which is a quarter of the cost of a message.
             self._packet_queue(0x40, acknowledgements, 0, 0)
 
 
 class ConnectAttempt(threading.Thread):
-    """One try to reach the broker; `error` is why it failed."""
+    """A thread that opens the socket to the broker. `error` is set if that fails."""
 
     def __init__(self, client: PahoClient) -> None:
         super().__init__(name="mqtt-connect", daemon=True)
@@ -158,7 +158,6 @@ class ConnectAttempt(threading.Thread):
         self.error: Exception | None = None
 
     def run(self) -> None:
-        """Make the socket."""
         try:
             self._made_for.prepare()
         except (OSError, ValueError) as error:
@@ -170,12 +169,12 @@ class ConnectAttempt(threading.Thread):
 
     @property
     def done(self) -> bool:
-        """Whether the socket is made, or could not be."""
+        """Whether the attempt has succeeded or failed."""
         with self._mutex:
             return self._done
 
     def abandon(self) -> None:
-        """Nobody will use the socket: whoever comes last closes it."""
+        """Cancel the attempt. Its socket is closed now, or by the thread when it finishes."""
         with self._mutex:
             self._abandoned = True
             if self._done:

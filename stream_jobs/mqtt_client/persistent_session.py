@@ -1,7 +1,7 @@
-"""The MQTT session of a mapping: one that the broker keeps while this process is away.
+"""The persistent MQTT session of a mapping, which the broker keeps while the process is down.
 
-**Delivery**: a message is acknowledged when `acknowledge` is told its packet id, and comes again where that did not
-happen.
+Guarantees: a message is acknowledged only when its packet id is passed to `acknowledge()`. The broker redelivers all
+others.
 """
 
 from __future__ import annotations
@@ -15,14 +15,15 @@ from stream_jobs.mqtt_client.packets import Publish
 __all__ = ["Arrival", "PersistentConnection"]
 
 Arrival = Publish
-"""One message of a persistent session."""
+"""A message received in a persistent session."""
 
 
 class PersistentConnection(MqttConnection):
-    """A stable client id, and messages acknowledged by hand.
+    """An MQTT connection with a stable client id and manual acknowledgements.
 
-    Retained messages are passed on only where the broker kept no session: where it kept one, they were taken when they
-    were published, or when the session began. `on_session` is told at each connection whether the broker kept it.
+    Retained messages are passed on only if the broker had no session. If it had one, they were already received, either
+    when they were published or when the session started. After each connect, `on_session` is called with whether the
+    session was present.
     """
 
     persistent = True
@@ -32,14 +33,14 @@ class PersistentConnection(MqttConnection):
         url: str,
         client_id: str,
         filters: list[str],
-        taker: Callable[[Arrival], bool],
+        handler: Callable[[Arrival], bool],
         on_session: Callable[[bool], None],
         *,
         version: str = "3.1.1",
         identity: str = "",
     ) -> None:
         super().__init__(url, client_id, filters, lambda _topic, _payload: True, version=version, identity=identity)
-        self._taker = taker
+        self._taker = handler
         self._on_session = on_session
         self._was_subscribed = False
         self._session_present = False
@@ -69,5 +70,5 @@ class PersistentConnection(MqttConnection):
         self._room = self._taker(message)
 
     def acknowledge(self, packet_ids: Sequence[int]) -> None:
-        """Tell the broker that it need not keep these messages any longer (PUBACK, in this order)."""
+        """Send a PUBACK for each packet id, in order, so that the broker can delete the messages."""
         self._client.acknowledge(packet_ids)

@@ -24,7 +24,7 @@ _KEPT_S = 600
 
 
 class DeviceFiles:
-    """The device status files of the service `name`. The constructor loads the previous process's list into `devices`."""
+    """The device status files of service `name`. The constructor loads the previous process's list into `devices`."""
 
     def __init__(self, run_dir: str, name: str, devices: Devices, now_us: int) -> None:
         self._devices = devices

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 
 def refused(what: str, act: Callable[[], object]) -> None:
     """The log does not let them."""
-    with pytest.raises(StopError, match="no right to"):
+    with pytest.raises(StopError, match="not authorized"):
         print(what, act())
 
 
@@ -54,5 +54,5 @@ def test_services_do_what_they_need_and_no_more(tmp_path: Path) -> None:
                 bridge._admin.delete_topics([LOG_BATCHES])
         with closing(LogClient(servers, identity=own["pump"])) as pump:
             refused("a device reads", pump.check_topics)
-        with pytest.raises(RetryError, match="speaks TLS and we do not; set identity"):
+        with pytest.raises(RetryError, match="requires TLS; set identity"):
             LogClient(servers)

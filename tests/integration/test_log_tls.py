@@ -66,11 +66,11 @@ def test_who_is_refused_is_told_why(ca: Authority, own: dict[str, str], log: Emb
     assert "our certificate has expired; issue a new one" in refusal(servers, str(expired))
     other = Authority("another").identity(tmp_path / "other", "service:worker", trusts=ca)
     assert "it does not know our certificate's authority" in refusal(servers, str(other))
-    assert "give identity that of a service" in refusal(servers, own["pump"])
+    assert "set identity to that of a service" in refusal(servers, own["pump"])
     stranger = ca.identity(tmp_path / "stranger", "service:worker", trusts=Authority("another"))
     assert "its certificate is of an authority that we do not know" in refusal(servers, str(stranger))
     # It tries again and again, and the log names five refusals of a kind a minute.
-    assert "speaks TLS and we do not; set identity" in refusal(servers, "")
+    assert "requires TLS; set identity" in refusal(servers, "")
     words = log.process.tail()
     for reason in ("is no TLS", "its certificate has expired", "that of 'pump'", "it does not know our certificate's"):
         assert reason in words

@@ -138,7 +138,7 @@ def test_missing_rights_are_named(rights: tuple[str, Any], tmp_path: Path) -> No
     with (
         taken(admin, _CLUSTER, ACLOperation.CREATE),
         taken(admin, LOG_TABLES, ACLOperation.CREATE),
-        pytest.raises(StopError, match=f"no right to Create log topic {LOG_TABLES}"),
+        pytest.raises(StopError, match=f"not authorized to Create log topic {LOG_TABLES}"),
     ):
         ensure_topics(servers, 1)
     # Topics are made by the controller, which has an authorizer of its own.
@@ -152,15 +152,15 @@ def test_missing_rights_are_named(rights: tuple[str, Any], tmp_path: Path) -> No
             (LOG_CHECKPOINTS, ACLOperation.DELETE, "Delete"),
         ):
             with taken(admin, topic, operation):
-                with pytest.raises(StopError, match=f"no right to {named} log topic {topic}.*kafka-acls --add"):
+                with pytest.raises(StopError, match=f"not authorized to {named} log topic {topic}.*kafka-acls --add"):
                     client.ensure_topics(1)
                 if named == "Read":
-                    with pytest.raises(StopError, match=f"no right to Read log topic {LOG_BATCHES}"):
+                    with pytest.raises(StopError, match=f"not authorized to Read log topic {LOG_BATCHES}"):
                         client.check_topics()
         with taken(admin, LOG_BATCHES, ACLOperation.WRITE):
             client.check_topics()
             with pytest.raises(
-                StopError, match=rf"appending to {LOG_BATCHES}/0: .*; no right to; grant it with kafka-acls"
+                StopError, match=rf"appending to {LOG_BATCHES}/0: .*; not authorized; grant access with kafka-acls"
             ):
                 producer.append_now(LOG_BATCHES, 0, None, b"x")
             command = edgewater(
@@ -168,7 +168,7 @@ def test_missing_rights_are_named(rights: tuple[str, Any], tmp_path: Path) -> No
             )
             ended = run(command)
             assert ended.returncode == 1
-            assert f"no right to Write log topic {LOG_BATCHES}; grant it: kafka-acls" in ended.stderr, ended.stderr
+            assert f"not authorized to Write log topic {LOG_BATCHES}; grant it: kafka-acls" in ended.stderr, ended.stderr
         client.ensure_topics(1)
     with closing(LogProducer(servers)) as producer:
         assert producer.append_now(LOG_BATCHES, 0, None, b"x") == 0

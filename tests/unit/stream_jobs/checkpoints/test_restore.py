@@ -105,8 +105,10 @@ def test_a_rewound_log_that_has_grown_again_is_told_by_the_last_record() -> None
     assert found.dedup.to_bytes() == _dedup(log, 6).to_bytes()
     assert (found.dedup.acknowledged("a", EPOCH), found.records_read) == (3, 4)
     assert found.alarms == (
-        "edgewater.batches/0 was rewound: it has another record at 4, a checkpoint is at 5; "
-        "rebuilding the deduplication state from its records",
+        (
+            "edgewater.batches/0 was rewound: it has another record at 4, a checkpoint is at 5; "
+            "rebuilding the deduplication state from its records"
+        ),
     )
     assert found.replace
 

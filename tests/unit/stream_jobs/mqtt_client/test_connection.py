@@ -163,7 +163,7 @@ def test_what_is_no_mqtt_ends_the_connection(broker: Broker, caplog: pytest.LogC
     assert broker.received == [1]
     assert broker.connection.state == "disconnected"
     assert broker.connection.fileno() == -1
-    assert "no MQTT 3.1.1" in caplog.text
+    assert "not MQTT 3.1.1" in caplog.text
 
 
 def test_nothing_unread_is_left_when_the_connection_is_given_up(broker: Broker) -> None:

@@ -85,8 +85,8 @@ def test_a_long_message_has_its_length_in_three_bytes() -> None:
     ("data", "reason"),
     [
         (b"\x30\xff\xff\xff\xff\x01", "more than 4 bytes"),
-        (b"\x32\x03\x00\x01t", "holds no topic and packet id"),
-        (b"\x30\x03\x00\x05t", "holds no topic"),
+        (b"\x32\x03\x00\x01t", "lacks a topic or packet id"),
+        (b"\x30\x03\x00\x05t", "lacks a topic"),
         (b"\x34\x05\x00\x01t\x00\x01", "QoS 2"),
     ],
 )
@@ -153,5 +153,5 @@ def test_a_long_packet_that_is_no_message_is_refused_at_once() -> None:
     """A broker has nothing of that size to say beside PUBLISH."""
     packets = Packets()
     packets.add(b"\xd0" + length_of(PACKET_BYTES_MAX + 1))
-    with pytest.raises(DecodeError, match="no PUBLISH"):
+    with pytest.raises(DecodeError, match="not a PUBLISH"):
         packets.next()
