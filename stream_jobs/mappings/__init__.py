@@ -1,9 +1,11 @@
-"""Third-party devices: what they publish over MQTT (Zigbee2MQTT, Tasmota, plain numbers ...), or what is in a Kafka
-topic, becomes rows in the log.
+"""Mappings turn third-party messages into rows in the message log.
 
-`topic_patterns.py`, `declared.py`, `presets.py`, `decode.py`, `payload_times.py`, `batch_rows.py`, `collector.py` and
-`chunks.py` decide and do no I/O; `log_writer.py` appends; `mapping_service.py` is the process, with a thread of
-`kafka_mapping.py` for each topic of Kafka. docs/sources.md has it for users.
+The messages come from MQTT (Zigbee2MQTT, Tasmota, plain numbers and so on) or from a Kafka topic. `config.py` parses
+the mappings, `decode.py` turns a message into rows, `collector.py` batches the rows, and `log_writer.py` appends the
+batches. `service.py` is the process; it runs a thread from `kafka_source.py` for each Kafka topic. docs/sources.md is
+the user's guide.
+
+In the code, `epoch` is the id of a producer session.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Items collected into the columns of one batch.
+"""Collect decoded items into the columns of one batch.
 
-**Bounds**: `add` says when a batch is large enough; one item more never exceeds what the wire format takes, since an
+Limits: `add()` reports when a batch is full. The item that fills it cannot exceed the wire format's limit, because an
 item has at most ITEM_BYTES_MAX.
 """
 
@@ -26,8 +26,11 @@ assert _FULL_BYTES + ITEM_BYTES_MAX + READINGS_MAX * 8 + 64 * 1024 < limits.BATC
 
 
 class Rows:
-    """Rows of one mapping and stream so far; `stream` is the mapping's, or that of texts. `shared`: they are of several
-    devices, and say so."""
+    """The rows collected so far for one mapping and stream.
+
+    `stream` is the mapping's stream or `readings_text`. If `shared`, the rows come from several devices and the batch
+    has a device column.
+    """
 
     def __init__(self, mapping: Mapping, stream: str, *, shared: bool = False) -> None:
         self._mapping = mapping
@@ -49,48 +52,49 @@ class Rows:
         return len(self._times)
 
     def add(self, item: Item, rows_max: int) -> bool:
-        """One item more; whether the batch should be sent now."""
+        """Add an item, and return True if the batch is now full."""
         self.bytes += item.bytes
-        times, names, device = self._times, self._names, self._devices.get(item.device)
-        if device is None:
-            device = self._devices[item.device] = len(self._devices)
+        times, names = self._times, self._names
+        device_code = self._devices.get(item.device)
+        if device_code is None:
+            device_code = self._devices[item.device] = len(self._devices)
             self._device_bytes += len(item.device) if self.shared else 0
         if self.stream == READINGS:
             for name, value in item.readings.items():
                 times.append(item.time_us)
-                self._device_codes.append(device)
+                self._device_codes.append(device_code)
                 self._codes.append(names.setdefault(name, len(names)))
                 self._values.append(value)
         elif self.stream == READINGS_TEXT:
             for name, text in item.texts.items():
                 times.append(item.time_us)
-                self._device_codes.append(device)
+                self._device_codes.append(device_code)
                 self._codes.append(names.setdefault(name, len(names)))
                 self._text_codes.append(self._texts.setdefault(text, len(self._texts)))
         else:
             times.append(item.time_us)
-            self._device_codes.append(device)
+            self._device_codes.append(device_code)
             self._rows.append(item.row)
         return len(times) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
 
-    def add_alike(self, alike: Alike, rows_max: int) -> bool:
-        """As `add` for each item of a shared batch, unless that would fill it."""
-        count, width = len(alike.devices), len(alike.readings)
-        new = [device for device in dict.fromkeys(alike.devices) if device not in self._devices]
-        size, device_bytes = self.bytes + count * alike.bytes, self._device_bytes + sum(map(len, new))
+    def add_alike(self, messages: Alike, rows_max: int) -> bool:
+        """Add all these messages to a shared batch. If they would fill it, add none and return False."""
+        count, width = len(messages.devices), len(messages.readings)
+        new_devices = [device for device in dict.fromkeys(messages.devices) if device not in self._devices]
+        size = self.bytes + count * messages.bytes
+        device_bytes = self._device_bytes + sum(map(len, new_devices))
         if len(self) + count * width >= rows_max or size + device_bytes >= _FULL_BYTES:
             return False
         self.bytes, self._device_bytes = size, device_bytes
-        self._devices.update((device, code) for code, device in enumerate(new, len(self._devices)))
-        devices = [self._devices[device] for device in alike.devices]
+        self._devices.update((device, code) for code, device in enumerate(new_devices, len(self._devices)))
+        devices = [self._devices[device] for device in messages.devices]
         self._device_codes += _interleaved([devices] * width)
-        self._times.extend(_interleaved([alike.times_us] * width))
-        self._codes += [self._names.setdefault(name, len(self._names)) for name in alike.readings] * count
-        self._values.extend(_interleaved([*alike.readings.values()]))
+        self._times.extend(_interleaved([messages.times_us] * width))
+        self._codes += [self._names.setdefault(name, len(self._names)) for name in messages.readings] * count
+        self._values.extend(_interleaved([*messages.readings.values()]))
         return True
 
     def body(self) -> bytes:
-        """The body of the batch."""
         columns: list[Column] = [timestamps("ts", self._times)]
         if self.stream in (READINGS, READINGS_TEXT):
             columns.append(dictionary("name", self._codes, tuple(self._names)))

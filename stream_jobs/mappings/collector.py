@@ -1,10 +1,11 @@
-"""Rows collected into batches, and the (device, epoch, seq) that each batch gets. Pure.
+"""Collect rows into batches, and give each batch its (device, epoch, seq). No I/O.
 
-A device has one epoch for each start of the process (and after a silence that made room for others); its batches are
-numbered 1, 2, 3 ... in the order in which they are appended, over all mappings.
+A device gets a new producer session each time the process starts, and after it was evicted for being idle. Its batches
+are numbered 1, 2, 3 and so on in append order, across all mappings.
 
-**Delivery**: a number is never used for two batches; when the log forgot what it had, every device gets a new epoch.
-**Bounds**: `devices_max` devices are remembered, more only while none of them is idle.
+Guarantees: a number is never used for two batches. If the log loses records, every device gets a new session.
+
+Limits: `devices_max` devices are tracked, and more only while none of them is idle.
 """
 
 from __future__ import annotations
@@ -23,27 +24,31 @@ from .rules import READINGS_TEXT, Mapping
 __all__ = ["Batch", "Collector", "Numbers"]
 
 MESSAGE_BYTES = 100
-"""About what a message takes beside its rows until it is acknowledged."""
+"""The approximate memory that an unacknowledged message takes in addition to its rows."""
 
 
 class Batch:
-    """Rows of one device or session and mapping, encoded; `number` gives it its place."""
+    """The encoded rows of one mapping and one device or shared session.
+
+    `BatchNumbering.assign_seq()` sets `epoch` and `seq`. `taken` lists the messages that wait for this batch to be
+    durable.
+    """
 
     __slots__ = ("body", "bytes", "device", "epoch", "mapping", "rows", "seq", "shared", "stream", "taken")
 
-    def __init__(self, device: str, mapping: Mapping, rows: Rows, taken: list[Taken]) -> None:
+    def __init__(self, device: str, mapping: Mapping, rows: Rows, messages: list[Taken]) -> None:
         self.device = device
         self.mapping = mapping
         self.stream = rows.stream
         self.shared = rows.shared
         self.rows = len(rows)
         self.body = rows.body()
-        self.bytes = len(self.body) + MESSAGE_BYTES * len(taken)
-        self.taken = taken
+        self.bytes = len(self.body) + MESSAGE_BYTES * len(messages)
+        self.taken = messages
         self.epoch = self.seq = 0
 
     def message(self) -> bytes:
-        """What the log gets."""
+        """Return the value of the log record."""
         return encode_batch(
             self.body,
             device=self.device,
@@ -57,7 +62,7 @@ class Batch:
 
 
 class Collector:
-    """Rows that wait for company, by device (or the session that carries it), mapping and stream."""
+    """Holds the open batches, keyed by device (or the shared session that carries it), mapping and stream."""
 
     def __init__(self, rows_max: int, session_of: Callable[[str], str] | None = None) -> None:
         self._rows_max = rows_max
@@ -68,40 +73,43 @@ class Collector:
 
     @property
     def empty(self) -> bool:
-        """Whether nothing waits."""
         return not self._open and not self._full
 
-    def add(self, mapping: Mapping, item: Item, taken: Taken) -> None:
-        """One item of a message; the message waits for it."""
+    def add(self, mapping: Mapping, item: Item, message: Taken) -> None:
+        """Add one item of `message`. The message cannot be acknowledged until the item is durable."""
         if item.readings or item.row:
-            self._add(mapping, mapping.stream, item, taken)
+            self._add(mapping, mapping.stream, item, message)
         if item.texts:
-            self._add(mapping, READINGS_TEXT, item, taken)
+            self._add(mapping, READINGS_TEXT, item, message)
 
-    def _add(self, mapping: Mapping, stream: str, item: Item, taken: Taken) -> None:
+    def _add(self, mapping: Mapping, stream: str, item: Item, message: Taken) -> None:
         session_of = self._session_of
         key = (item.device if session_of is None else session_of(item.device), mapping.name, stream)
-        found = self._open.get(key)
-        if found is None:
-            found = self._open[key] = (mapping, Rows(mapping, stream, shared=session_of is not None), [])
-        _, rows, messages = found
+        open_batch = self._open.get(key)
+        if open_batch is None:
+            open_batch = self._open[key] = (mapping, Rows(mapping, stream, shared=session_of is not None), [])
+        _, rows, messages = open_batch
         self.bytes += item.bytes
-        # Several objects of one array for one device make it wait once.
-        if not messages or messages[-1] is not taken:
-            taken.left += 1
-            messages.append(taken)
+        # If several items of one message go into the same batch, the message waits for that batch only once.
+        if not messages or messages[-1] is not message:
+            message.left += 1
+            messages.append(message)
             self.bytes += MESSAGE_BYTES
         if rows.add(item, self._rows_max):
             self._finish(key)
 
-    def add_alike(self, mapping: Mapping, session: str, bytes_max: int, alike: Alike) -> bool:
-        """As `add` for each, where the session's batch is begun, and neither it nor `bytes_max` is filled by them."""
-        found, count = self._open.get((session, mapping.name, mapping.stream)), len(alike.devices)
-        size = self.bytes + count * (alike.bytes + MESSAGE_BYTES)
-        if found is None or size >= bytes_max or not found[1].add_alike(alike, self._rows_max):
+    def add_alike(self, mapping: Mapping, session: str, bytes_max: int, messages: Alike) -> bool:
+        """Add all these messages to the session's open batch.
+
+        Add none and return False if there is no open batch, or if they would fill it or reach `bytes_max`.
+        """
+        open_batch = self._open.get((session, mapping.name, mapping.stream))
+        count = len(messages.devices)
+        size = self.bytes + count * (messages.bytes + MESSAGE_BYTES)
+        if open_batch is None or size >= bytes_max or not open_batch[1].add_alike(messages, self._rows_max):
             return False
         self.bytes = size
-        found[2].extend([Taken(0, 0)] * count)
+        open_batch[2].extend([Taken(0, 0)] * count)
         return True
 
     def _finish(self, key: tuple[str, str, str]) -> None:
@@ -112,17 +120,17 @@ class Collector:
         self.bytes += batch.bytes
 
     def take(self, *, everything: bool) -> list[Batch]:
-        """The batches that are full; with `everything` all."""
+        """Remove and return the full batches or, with `everything`, all batches."""
         if everything:
             for key in list(self._open):
                 self._finish(key)
-        found, self._full = self._full, []
-        self.bytes -= sum(batch.bytes for batch in found)
-        return found
+        batches, self._full = self._full, []
+        self.bytes -= sum(batch.bytes for batch in batches)
+        return batches
 
 
 class _Device:
-    """One device's epoch: the last seq given, and the last that is durable."""
+    """A device's producer session, with the last seq assigned and the last seq that is durable."""
 
     __slots__ = ("durable", "epoch", "seq")
 
@@ -132,7 +140,7 @@ class _Device:
 
 
 class Numbers:
-    """The epochs of all devices."""
+    """Assigns producer sessions and seqs to the batches of all devices."""
 
     def __init__(self, devices_max: int, random_32: Callable[[], int]) -> None:
         self._devices_max = devices_max
@@ -144,7 +152,7 @@ class Numbers:
         return len(self._devices)
 
     def number(self, batch: Batch, time_us: int) -> None:
-        """Give the batch the next seq of its device."""
+        """Give the batch its device's session and next seq."""
         device = self._devices.get(batch.device) or self._add(batch.device, self._epoch_for(time_us))
         self._devices.move_to_end(batch.device)
         device.seq += 1
@@ -155,37 +163,42 @@ class Numbers:
         return device
 
     def _epoch_for(self, time_us: int) -> int:
-        """The epoch of a device that has none."""
-        # One second may have many epochs; it only must not go back.
+        """Return the session id for a device that has none."""
+        # Many sessions may be created in the same second. The creation time only must not decrease.
         epoch = new_epoch(time_us, self._random_32(), self._last_created_s - 1)
         self._last_created_s = epoch_created_s(epoch)
         return epoch
 
     def durable(self, batch: Batch) -> bool:
-        """The log has the batch; False: it has one before it not, so that the dedup state passes over this one."""
+        """Record that the batch is in the log. Return False if an earlier one is missing, so deduplication will skip
+        it.
+        """
         device = self._devices[batch.device]
         if batch.epoch != device.epoch or batch.seq != device.durable + 1:
             return False
         device.durable = batch.seq
         return True
 
-    def renew(self, waiting: list[Batch], time_us: int) -> None:
-        """The log has lost records: new epochs for all, and new numbers for what waits, in order."""
+    def renew(self, pending: list[Batch], time_us: int) -> None:
+        """Start new sessions for all devices and renumber the pending batches in order, after the log lost records."""
         self._devices.clear()
         self._last_created_s += 1
-        for batch in waiting:
+        for batch in pending:
             self.number(batch, time_us)
 
     def closed(self, *, everything: bool = False) -> list[tuple[str, bytes]]:
-        """(device, close record) of idle ones beyond `devices_max`, longest silent first; `everything`: of all idle."""
-        found: list[tuple[str, bytes]] = []
+        """Close idle sessions beyond `devices_max`, least recently used first, and return (device, close record) pairs.
+
+        With `everything`, close all idle sessions.
+        """
+        close_records: list[tuple[str, bytes]] = []
         excess = len(self._devices) if everything else len(self._devices) - self._devices_max
         if excess <= 0:
-            return found
+            return close_records
         for name, device in list(self._devices.items()):
-            if len(found) >= excess:
+            if len(close_records) >= excess:
                 break
             if device.durable == device.seq:
                 del self._devices[name]
-                found.append((name, encode_close(device=name, epoch=device.epoch, seq_last=device.seq)))
-        return found
+                close_records.append((name, encode_close(device=name, epoch=device.epoch, seq_last=device.seq)))
+        return close_records

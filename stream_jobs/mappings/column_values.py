@@ -1,4 +1,4 @@
-"""The row that a message becomes where its mapping names columns. Pure."""
+"""Convert a message to a row, for mappings that declare their own columns. No I/O."""
 
 from __future__ import annotations
 
@@ -23,33 +23,33 @@ Value = float | int | str | bool | None
 
 
 def _number(value: bool | float, path: str) -> float:
-    """The value for a column; DecodeError where float64 cannot hold it exactly."""
-    found = exact_float(value) if isinstance(value, int) else value
-    if found is None or not math.isfinite(found):
+    """Convert the value to a float. Raise DecodeError if float64 cannot hold it exactly."""
+    number = exact_float(value) if isinstance(value, int) else value
+    if number is None or not math.isfinite(number):
         raise DecodeError(f"field {quoted(path)} is {quoted(value)}, which float64 cannot hold exactly")
-    return found
+    return number
 
 
 def _cell(column: ColumnRule, value: Any, rule: Rule, received_us: int) -> Value:
     if isinstance(value, str) and column.type in ("float64", "int64", "bool") and value in rule.values:
         value = rule.values[value]
         value = int(value) if value.is_integer() else value
-    found: Value = None
+    cell: Value = None
     if column.type == "string":
-        found = value if isinstance(value, str) else _as_json(value, column)
-        if len(_utf8(found, column)) > limits.STRING_BYTES_MAX:
+        cell = value if isinstance(value, str) else _as_json(value, column)
+        if len(_utf8(cell, column)) > limits.STRING_BYTES_MAX:
             raise DecodeError(f"column {column.name} gets more than {limits.STRING_BYTES_MAX} bytes of text")
     elif column.type == "timestamp":
-        found = time_us(value, rule.timezone, received_us)
+        cell = time_us(value, rule.timezone, received_us)
     elif column.type == "float64" and isinstance(value, (bool, int, float)):
-        found = _number(value, column.path)
+        cell = _number(value, column.path)
     elif column.type == "int64" and isinstance(value, (bool, int)) and -_INT64_MAX - 1 <= value <= _INT64_MAX:
-        found = int(value)
+        cell = int(value)
     elif column.type == "bool" and isinstance(value, (bool, int)) and value in (0, 1):
-        found = bool(value)
-    if found is None:
+        cell = bool(value)
+    if cell is None:
         raise DecodeError(f"field {quoted(column.path)} is {quoted(value)}, which is no {column.type} for its column")
-    return found
+    return cell
 
 
 def _as_json(value: Any, column: ColumnRule) -> str:
@@ -67,12 +67,12 @@ def _utf8(text: str, column: ColumnRule) -> bytes:
 
 
 def row_of(value: Any, rule: Rule, received_us: int) -> tuple[tuple[Value, ...], int]:
-    """The cells of an object, and about what they take in a batch. DecodeError."""
+    """Return an object's cells and their approximate size in a batch. Raise DecodeError if a value is invalid."""
     cells: list[Value] = []
     size = 8
     for column in rule.columns:
-        found = find(value, column.path)
-        cell = None if found is None else _cell(column, found, rule, received_us)
+        field_value = find(value, column.path)
+        cell = None if field_value is None else _cell(column, field_value, rule, received_us)
         cells.append(cell)
         size += _CELL_BYTES + (len(cell.encode()) if isinstance(cell, str) else 0)
     return tuple(cells), size

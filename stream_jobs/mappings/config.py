@@ -1,4 +1,4 @@
-"""The `[[mappings]]` tables of a settings file, read and checked.
+"""Parse and validate the `[[mappings]]` tables of a settings file.
 
     [[mappings]]
     name = "boilers"
@@ -7,9 +7,9 @@
     time = "at"
     values = { running = 1, stopped = 0 }
 
-Each key is declared once, below, with its type and what it means; `edgewater mapping presets` prints them.
+KEYS declares every key with its type and description; `edgewater mapping presets` prints them.
 
-**Bounds**: MAPPINGS_MAX mappings, ENTRIES_MAX entries of each list or table.
+Limits: at most MAPPINGS_MAX mappings, and ENTRIES_MAX entries in each list or table.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _NAME = re.compile(r"[A-Za-z0-9_-]{1,48}\Z")
 _KAFKA_TOPIC = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9_.-]{1,249}\Z")
 _OWN_TOPICS = (LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES)
 _ZONE = re.compile(r"[A-Za-z0-9_+/-]{1,64}\Z")
-"""What a time zone's name may be; the standard library looks for others as modules, dot by dot."""
+"""Valid time zone names. The standard library would try to import other names as modules, splitting at the dots."""
 _HEADER = re.compile(r"^\s*\[\[\s*mappings\s*\]\]")
 
 PROVENANCE = (
@@ -56,68 +56,70 @@ PROVENANCE = (
     "trace",
     "unset_clock",
 )
-"""Columns that every table has by itself, as `arrow_columns.py` says; that module is not loaded for a check."""
+"""The columns that every table has automatically. They repeat `arrow_columns.py`, so that validation need not import
+it.
+"""
 COLUMN_TYPES = ("string", "float64", "int64", "bool", "timestamp")
 
 KEYS: Map[str, tuple[str, str]] = {
-    "name": ("text", "name of the mapping; its MQTT session and the rows' function are called after it"),
+    "name": ("text", "name of the mapping; also names its MQTT session and the function of its rows"),
     "topic": ("text", "MQTT filter to subscribe to, such as plant/+/state"),
     "mqtt": ("text", "its broker, such as mqtt://192.168.1.5 (default: `mqtt` in the section [mapping])"),
     "kafka": ("text", "a Kafka topic to read instead: {0} is its name, {1} the record's key; see docs/sources.md"),
     "bootstrap_servers": ("text", "the Kafka that has the topic: host:port[,host:port...] (default: the log)"),
-    "identity": ("text", "folder with a key, certificate and authorities, where that Kafka speaks TLS"),
-    "preset": ("text", f"a ready mapping: {', '.join(PRESETS)}"),
+    "identity": ("text", "folder with the TLS key, certificate and CAs, if that Kafka requires TLS"),
+    "preset": ("text", f"a built-in mapping: {', '.join(PRESETS)}"),
     "device": ("text", "the device: {1} is level 1 of the topic from 0, {1:} several levels, {field:a.b} a field"),
     "stream": ("text", "stream of the rows (default: readings)"),
     "time": ("text", "field with the time: ISO 8601, or seconds, ms, us or ns since 1970 (default: time of receipt)"),
-    "timezone": ("text", "zone of times that name none, such as Europe/Vienna (default: UTC)"),
+    "timezone": ("text", "time zone of times without an offset, such as Europe/Vienna (default: UTC)"),
     "reading": (
         "text",
-        "name of a plain value's reading, and of what stands in the field `value` (default: {-1}, the last level)",
+        "reading name for a plain value or for the field `value` (default: {-1}, the last level)",
     ),
     "value": ("text", 'field whose value `reading` names, as in {"value": 87} (default: value)'),
-    "items": ("text", 'field with messages of their own, as in {"metrics": [{...}, {...}]}'),
+    "items": ("text", 'field that holds a list of nested messages, as in {"metrics": [{...}, {...}]}'),
     "fields": ("list", "fields that become readings (default: all)"),
-    "ignore": ("list", "fields left out, with all below them"),
-    "ignore_topics": ("list", "topics passed over; # in front stands for any levels, as in #/set"),
+    "ignore": ("list", "fields to skip, including their nested fields"),
+    "ignore_topics": ("list", "topics to skip; a leading # matches any levels, as in #/set"),
     "names": ("table", "field = name of its reading"),
     "values": ("table", "text = the number it stands for, such as ON = 1"),
     "columns": ("table", 'column = type, or { type = "int64", field = "a.b" }; for streams other than readings'),
 }
-"""Key -> (its kind in TOML, what it means)."""
+"""Maps each key to its TOML type and its description."""
 
 
 class _Place:
-    """Where a table and its keys are, found by reading lines: the TOML reader does not say."""
+    """Finds the line numbers of a `[[mappings]]` table and its keys by scanning the text, since tomllib gives none."""
 
-    def __init__(self, file: Path, text: str, number: int) -> None:
+    def __init__(self, file: Path, text: str, table_index: int) -> None:
         self._file = file
         lines = text.splitlines()
         headers = [line for line, content in enumerate(lines, 1) if _HEADER.match(content)]
-        self.line = headers[number] if number < len(headers) else 1
-        until = headers[number + 1] - 1 if number + 1 < len(headers) else len(lines)
+        self.line = headers[table_index] if table_index < len(headers) else 1
+        until = headers[table_index + 1] - 1 if table_index + 1 < len(headers) else len(lines)
         self._lines = list(enumerate(lines, 1))[self.line : until]
 
     def at(self, key: str = "", entry: str = "") -> str:
-        """`file:line` of the key, of an entry in its table, or of the table's header."""
-        found = self.line
+        """Return `file:line` for an entry of a key's table, for the key, or else for the table's header."""
+        line_number = self.line
         for name in (key, entry):
             search = re.compile(rf"^\s*(?:\[mappings\.)?[\"']?{re.escape(name)}[\"']?(?:\s*[=.\]])") if name else None
-            found = next((line for line, text in self._lines if search and search.match(text)), found)
-        return f"{self._file}:{found}"
+            line_number = next((line for line, text in self._lines if search and search.match(text)), line_number)
+        return f"{self._file}:{line_number}"
 
-    def wrong(self, text: str, key: str = "", entry: str = "") -> NoReturn:
-        """Raise SettingsError with the place."""
-        raise SettingsError(f"{self.at(key, entry)}: {text}")
+    def wrong(self, message: str, key: str = "", entry: str = "") -> NoReturn:
+        """Raise SettingsError with the file and line in front of `message`."""
+        raise SettingsError(f"{self.at(key, entry)}: {message}")
 
 
 def load_mappings(file: Path) -> tuple[Mapping, ...]:
-    """The mappings in a TOML file; SettingsError with file, line and the next step for the first that is wrong."""
+    """Load the mappings from a TOML file. Raise SettingsError with the file, line and next step for the first error."""
     return read_mappings(file, TomlFile.read(file).text)
 
 
 def read_mappings(file: Path, text: str) -> tuple[Mapping, ...]:
-    """As `load_mappings`, of a text; `file` is named in errors."""
+    """Parse the mappings in `text` as `load_mappings()` does. `file` is used only in error messages."""
     try:
         document = tomllib.loads(text)
     except (ValueError, RecursionError) as error:  # TOMLDecodeError, and numbers longer than Python reads
@@ -126,57 +128,61 @@ def read_mappings(file: Path, text: str) -> tuple[Mapping, ...]:
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
         raise SettingsError(f"{file}: mappings is {quoted(tables)}; write one [[mappings]] table for each")
     if not tables:
-        near = difflib.get_close_matches("mappings", document, n=1)
-        hint = f"; did you mean [[mappings]] by [[{near[0]}]]?" if near else "; add one, see docs/sources.md"
+        suggestions = difflib.get_close_matches("mappings", document, n=1)
+        hint = (
+            f"; did you mean [[mappings]] by [[{suggestions[0]}]]?" if suggestions else "; add one, see docs/sources.md"
+        )
         raise SettingsError(f"{file} has no [[mappings]] table{hint}")
     if len(tables) > MAPPINGS_MAX:
         raise SettingsError(f"{file} has {len(tables)} mappings; at most {MAPPINGS_MAX} run in one process")
-    found: dict[str, Mapping] = {}
+    mappings: dict[str, Mapping] = {}
     for number, table in enumerate(tables):
-        place = _Place(file, text, number)
-        mapping = _mapping(table, place)
-        if mapping.name in found:
-            place.wrong(f"the name {mapping.name} is taken by the mapping at {found[mapping.name].place}", "name")
-        found[mapping.name] = mapping
-    return tuple(found.values())
+        locator = _Place(file, text, number)
+        mapping = _mapping(table, locator)
+        if mapping.name in mappings:
+            locator.wrong(f"the name {mapping.name} is taken by the mapping at {mappings[mapping.name].place}", "name")
+        mappings[mapping.name] = mapping
+    return tuple(mappings.values())
 
 
-def _mapping(table: dict[str, Any], place: _Place) -> Mapping:
-    _check_keys(table, place)
+def _mapping(table: dict[str, Any], locator: _Place) -> Mapping:
+    _check_keys(table, locator)
     name = table.get("name")
     if name is None:
-        place.wrong('this mapping has no name; write name = "..."')
+        locator.wrong('this mapping has no name; write name = "..."')
     if _NAME.match(name) is None:
-        place.wrong(f"name is {quoted(name)}; use 1 to 48 letters, digits, '_', '-'", "name")
+        locator.wrong(f"name is {quoted(name)}; use 1 to 48 letters, digits, '_', '-'", "name")
     preset = PRESETS.get(table["preset"]) if "preset" in table else None
     if "preset" in table and preset is None:
-        place.wrong(_unknown("preset", table["preset"], list(PRESETS)), "preset")
-    kafka = _kafka(table, place)
+        locator.wrong(_unknown("preset", table["preset"], list(PRESETS)), "preset")
+    kafka = _kafka(table, locator)
     topic = table.get("topic", "")
     topic_in_key = bool(kafka and (topic or preset))
     if not topic:
-        # Somebody has chosen the Kafka topic for this mapping: all of it is meant.
+        # The user chose the Kafka topic for this mapping, so all of its records match.
         topic = ("#" if preset else f"{kafka}/#") if kafka else preset.topic if preset else ""
     if not topic:
-        place.wrong('this mapping has no topic; write topic = "..." (an MQTT filter), preset = "..." or kafka = "..."')
-    _checked(place, "topic", _subscribable, topic)
+        locator.wrong(
+            'this mapping has no topic; write topic = "..." (an MQTT filter), preset = "..." or kafka = "..."'
+        )
+    _checked(locator, "topic", _subscribable, topic)
     if preset is None and "device" not in table:
-        place.wrong('this mapping has no device; write device = "{1}" for level 1 of the topic, counted from 0')
-    stream = _checked(place, "stream", check_own_stream, table.get("stream", READINGS))
-    columns = _columns(table, stream, place)
+        locator.wrong('this mapping has no device; write device = "{1}" for level 1 of the topic, counted from 0')
+    stream = _checked(locator, "stream", check_own_stream, table.get("stream", READINGS))
+    columns = _columns(table, stream, locator)
     ignored = tuple(table.get("ignore_topics", ()))
     for text in ignored:
-        _checked(place, "ignore_topics", pattern, text)
+        _checked(locator, "ignore_topics", pattern, text)
     device = table.get("device", "")
     if preset is None:
-        rules: tuple[Rule, ...] = (Rule(topic="#", device=_checked(place, "device", Template, device)),)
+        rules: tuple[Rule, ...] = (Rule(topic="#", device=_checked(locator, "device", Template, device)),)
     else:
-        rules = _checked(place, "device", preset.rules, device)
-    rules = tuple(_overlaid(rule, table, columns, place) for rule in rules)
+        rules = _checked(locator, "device", preset.rules, device)
+    rules = tuple(_overlaid(rule, table, columns, locator) for rule in rules)
     return Mapping(
         name=name,
         topic=topic,
-        mqtt=_checked(place, "mqtt", _brokers, table.get("mqtt", "")),
+        mqtt=_checked(locator, "mqtt", _brokers, table.get("mqtt", "")),
         kafka=kafka,
         bootstrap_servers=table.get("bootstrap_servers", ""),
         identity=table.get("identity", ""),
@@ -185,64 +191,67 @@ def _mapping(table: dict[str, Any], place: _Place) -> Mapping:
         preset=table.get("preset", ""),
         ignore_topics=(*(preset.ignore_topics if preset else ()), *ignored),
         rules=rules,
-        place=place.at(),
+        place=locator.at(),
     )
 
 
-def _unknown(what: str, name: str, known: list[str]) -> str:
-    near = difflib.get_close_matches(name, known, n=1)
-    hint = f"did you mean {near[0]}?" if near else f"known are {', '.join(known)}"
-    return f"there is no {what} {quoted(name)}; {hint}"
+def _unknown(kind: str, name: str, choices: list[str]) -> str:
+    suggestions = difflib.get_close_matches(name, choices, n=1)
+    hint = f"did you mean {suggestions[0]}?" if suggestions else f"choose from {', '.join(choices)}"
+    return f"there is no {kind} {quoted(name)}; {hint}"
 
 
 _KINDS: Map[str, tuple[type[Any], str]] = {
     "text": (str, 'text in quotes, as in key = "..."'),
-    "list": (list, 'a list of texts, as in ["a", "b"]'),
+    "list": (list, 'a list of strings, as in ["a", "b"]'),
     "table": (dict, "a table, as in { a = 1 }"),
 }
 
 
-def _check_keys(table: dict[str, Any], place: _Place) -> None:
+def _check_keys(table: dict[str, Any], locator: _Place) -> None:
     for key, value in table.items():
         if key not in KEYS:
-            place.wrong(_unknown("key", key, list(KEYS)), key)
-        kind, words = _KINDS[KEYS[key][0]]
-        if not isinstance(value, kind) or (isinstance(value, list) and not all(isinstance(one, str) for one in value)):
-            place.wrong(f"{key} is {quoted(value)}; write {words}", key)
+            locator.wrong(_unknown("key", key, list(KEYS)), key)
+        kind, expected = _KINDS[KEYS[key][0]]
+        if not isinstance(value, kind) or (
+            isinstance(value, list) and not all(isinstance(item, str) for item in value)
+        ):
+            locator.wrong(f"{key} is {quoted(value)}; write {expected}", key)
         if isinstance(value, (list, dict)) and len(value) > ENTRIES_MAX:
-            place.wrong(f"{key} has {len(value)} entries; at most {ENTRIES_MAX} are allowed", key)
+            locator.wrong(f"{key} has {len(value)} entries; at most {ENTRIES_MAX} are allowed", key)
 
 
-def _checked(place: _Place, key: str, check: Any, value: Any) -> Any:
+def _checked(locator: _Place, key: str, check: Any, value: Any) -> Any:
+    """Return `check(value)`, adding the key's file and line to any error."""
     try:
         return check(value)
     except (RejectError, SettingsError) as error:
-        place.wrong(str(error), key)
+        locator.wrong(str(error), key)
 
 
 def _subscribable(topic: str) -> str:
     pattern(topic)
     if "#" in topic[:-1] or "\0" in topic:
-        raise RejectError(f"topic {quoted(topic)}: an MQTT broker takes # only as the last level")
+        raise RejectError(f"topic {quoted(topic)}: an MQTT broker accepts # only as the last level")
     return topic
 
 
-def _kafka(table: dict[str, Any], place: _Place) -> str:
-    """The Kafka topic that is read, or "" for MQTT."""
+def _kafka(table: dict[str, Any], locator: _Place) -> str:
+    """Return the Kafka topic to read, or "" if the mapping reads from MQTT."""
     kafka: str = table.get("kafka", "")
     if "kafka" not in table:
         for key in ("bootstrap_servers", "identity"):
             if key in table:
-                place.wrong(f'{key} is for a mapping of a Kafka topic; write kafka = "..." too', key)
+                locator.wrong(f'{key} is for a mapping of a Kafka topic; write kafka = "..." too', key)
         return ""
     if "identity" in table and "bootstrap_servers" not in table:
-        place.wrong("identity is for a Kafka of its own; name that in bootstrap_servers", "identity")
+        locator.wrong("identity is only for a separate Kafka; name it in bootstrap_servers", "identity")
     if "mqtt" in table:
-        place.wrong("a mapping reads from mqtt or from kafka; write two of them", "kafka")
+        locator.wrong("a mapping reads from mqtt or from kafka; write two mappings to read both", "kafka")
     if _KAFKA_TOPIC.match(kafka) is None:
-        place.wrong(f"kafka is {quoted(kafka)}; use 1 to 249 letters, digits, '_', '.', '-'", "kafka")
+        locator.wrong(f"kafka is {quoted(kafka)}; use 1 to 249 letters, digits, '_', '.', '-'", "kafka")
     if kafka in _OWN_TOPICS:
-        place.wrong(f"kafka is {kafka}, in which Edgewater keeps its rows; read a topic of others", "kafka")
+        locator.wrong(f"kafka is {kafka}, in which Edgewater keeps its rows; choose another topic", "kafka")
     return kafka
 
 
@@ -252,48 +261,48 @@ def _brokers(text: str) -> str:
     return text
 
 
-def _columns(table: dict[str, Any], stream: str, place: _Place) -> tuple[ColumnRule, ...]:
+def _columns(table: dict[str, Any], stream: str, locator: _Place) -> tuple[ColumnRule, ...]:
     columns = table.get("columns", {})
     if stream == READINGS and columns:
-        place.wrong(f"columns belong to a stream of your own; write stream = ... (it is {READINGS})", "columns")
+        locator.wrong(f"columns belong to a stream of your own; write stream = ... (it is {READINGS})", "columns")
     if stream != READINGS and not columns:
-        place.wrong(f'stream {stream} needs columns, as in columns = {{ action = "string" }}', "stream")
+        locator.wrong(f'stream {stream} needs columns, as in columns = {{ action = "string" }}', "stream")
     for key in ("fields", "names", "reading", "value"):
         if columns and key in table:
-            place.wrong(f"{key} is for readings; stream {stream} has columns", key)
+            locator.wrong(f"{key} is for readings; stream {stream} has columns", key)
     if len(columns) >= BATCH_COLUMNS_MAX:
-        place.wrong(f"{len(columns)} columns; at most {BATCH_COLUMNS_MAX - 1} are allowed", "columns")
-    return tuple(_column(name, declared, place) for name, declared in columns.items())
+        locator.wrong(f"{len(columns)} columns; at most {BATCH_COLUMNS_MAX - 1} are allowed", "columns")
+    return tuple(_column(name, declared, locator) for name, declared in columns.items())
 
 
-def _column(name: str, declared: Any, place: _Place) -> ColumnRule:
+def _column(name: str, declared: Any, locator: _Place) -> ColumnRule:
     if name == "ts":
-        place.wrong("column ts is there by itself; its value is the mapping's `time`", "columns", name)
+        locator.wrong("column ts is added automatically; its value is the mapping's `time`", "columns", name)
     if name in PROVENANCE:
-        place.wrong(f"column {name} is there by itself, as in every table; give it another name", "columns", name)
+        locator.wrong(f"column {name} is added to every table automatically; choose another name", "columns", name)
     if not 1 <= len(name) <= COLUMN_NAME_CHARACTERS_MAX:
-        place.wrong(f"column name {quoted(name)}: use 1 to {COLUMN_NAME_CHARACTERS_MAX} characters", "columns", name)
+        locator.wrong(f"column name {quoted(name)}: use 1 to {COLUMN_NAME_CHARACTERS_MAX} characters", "columns", name)
     if isinstance(declared, str):
         declared = {"type": declared}
     if not isinstance(declared, dict) or set(declared) - {"type", "field"} or "type" not in declared:
-        place.wrong(f'column {name} is {quoted(declared)}; write {name} = "int64"', "columns", name)
+        locator.wrong(f'column {name} is {quoted(declared)}; write {name} = "int64"', "columns", name)
     if declared["type"] not in COLUMN_TYPES:
-        place.wrong(_unknown("type", str(declared["type"]), list(COLUMN_TYPES)), "columns", name)
+        locator.wrong(_unknown("type", str(declared["type"]), list(COLUMN_TYPES)), "columns", name)
     path = declared.get("field", name)
     if not isinstance(path, str) or not path:
-        place.wrong(f'column {name}: field is {quoted(path)}; write field = "a.b"', "columns", name)
+        locator.wrong(f'column {name}: field is {quoted(path)}; write field = "a.b"', "columns", name)
     return ColumnRule(name, declared["type"], path)
 
 
-def _overlaid(rule: Rule, table: dict[str, Any], columns: tuple[ColumnRule, ...], place: _Place) -> Rule:
-    """The rule with what the user's table says of it; lists and tables add to a preset's own."""
+def _overlaid(rule: Rule, table: dict[str, Any], columns: tuple[ColumnRule, ...], locator: _Place) -> Rule:
+    """Return `rule` with the settings from the user's table applied. Lists and tables extend those of a preset."""
     changes: dict[str, Any] = {"columns": columns}
     if "time" in table and (rule.time or not table.get("preset")):
         changes["time"] = table["time"]
     if "timezone" in table:
-        changes["timezone"] = _zone(table["timezone"], place)
+        changes["timezone"] = _zone(table["timezone"], locator)
     if "reading" in table:
-        changes["reading"] = _checked(place, "reading", Template, table["reading"])
+        changes["reading"] = _checked(locator, "reading", Template, table["reading"])
         changes["value"] = "value"
     changes |= {key: table[key] for key in ("value", "items") if key in table}
     changes["fields"] = (*rule.fields, *table.get("fields", ()))
@@ -301,24 +310,24 @@ def _overlaid(rule: Rule, table: dict[str, Any], columns: tuple[ColumnRule, ...]
     names = table.get("names", {})
     for field, name in names.items():
         if not isinstance(name, str) or not name:
-            place.wrong(f'names: {field} is {quoted(name)}; write {field} = "name"', "names", field)
+            locator.wrong(f'names: {field} is {quoted(name)}; write {field} = "name"', "names", field)
     changes["names"] = {**rule.names, **names}
     values: dict[str, float] = {}
     for text, number in table.get("values", {}).items():
         if not isinstance(number, (int, float)) or not -1e300 < number < 1e300:
-            place.wrong(f"values: {text} is {quoted(number)}; write a number, as in {text} = 1", "values", text)
+            locator.wrong(f"values: {text} is {quoted(number)}; write a number, as in {text} = 1", "values", text)
         values[text] = float(number)
     changes["values"] = {**rule.values, **values}
     return dataclasses.replace(rule, **changes)
 
 
-def _zone(name: str, place: _Place) -> str:
+def _zone(name: str, locator: _Place) -> str:
     try:
         if _ZONE.match(name) is None:
             raise ValueError(name)
         zoneinfo.ZoneInfo(name)
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
-        near = difflib.get_close_matches(name, zoneinfo.available_timezones(), n=1)
-        hint = f"did you mean {near[0]}?" if near else "use one such as Europe/Vienna or UTC"
-        place.wrong(f"there is no timezone {quoted(name)}; {hint}", "timezone")
+        suggestions = difflib.get_close_matches(name, zoneinfo.available_timezones(), n=1)
+        hint = f"did you mean {suggestions[0]}?" if suggestions else "use one such as Europe/Vienna or UTC"
+        locator.wrong(f"there is no timezone {quoted(name)}; {hint}", "timezone")
     return name

@@ -1,12 +1,13 @@
-"""From one MQTT message to rows, or to the reason why it becomes none. Pure.
+"""Decode one third-party message into rows, or raise DecodeError with the reason. No I/O.
 
-JSON is read exactly; damaged JSON and a name twice in one object are refused, and the message with them. What is not
-JSON is a plain value. A value that can be no reading is left out and said; the others are taken. A message in which
-nothing is mapped becomes no rows, which is not an error.
+JSON is parsed strictly: a message with malformed JSON or a duplicate key is rejected. A payload that is not JSON is a
+plain value. A value that cannot be a reading is skipped and reported, and the other values are still used. A message in
+which nothing is mapped yields no rows, which is not an error.
 
-**Delivery**: any bytes give rows or a DecodeError, nothing else; the same message gives the same rows.
-**Bounds**: the payload's size (an argument), DEPTH_MAX levels, READINGS_MAX readings and ITEMS_MAX objects a message,
-NAME_BYTES_MAX of a reading's name, ITEM_BYTES_MAX of one item's values.
+Guarantees: any bytes give either rows or a DecodeError. The same message always gives the same rows.
+
+Limits: the payload size is an argument. A message has at most DEPTH_MAX levels of nesting, READINGS_MAX readings and
+ITEMS_MAX objects. A reading's name has at most NAME_BYTES_MAX, and the values of one item ITEM_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -47,29 +48,29 @@ _FLOAT_MIN = -_FLOAT_MAX
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):
-    """What one object (or plain value) of a message became: readings, or one row of the mapping's columns."""
+    """The result of decoding one object or plain value of a message: readings, or one row of the mapping's columns."""
 
     device: str
     time_us: int
     time_received: bool
-    """The time is that of receipt: the payload has none, or one that cannot be read."""
+    """Whether `time_us` is the time of receipt, because the payload has no valid time."""
     readings: dict[str, float]
     row: tuple[Value, ...]
     bytes: int
-    """About what it takes in a batch."""
+    """The approximate size in a batch."""
     texts: Map[str, str] = MappingProxyType({})
-    """Readings that are no numbers."""
+    """Readings that are not numbers."""
     left_out: tuple[str, ...] = ()
-    """Why fields of the message became no readings; with its first item."""
+    """The reasons why fields of the message were skipped. Only the message's first item has them."""
 
     @property
     def rows(self) -> int:
-        """How many rows it becomes."""
+        """The number of rows that the item becomes."""
         return len(self.readings) + len(self.texts) or 1
 
 
 class Alike(NamedTuple):
-    """Messages of one item each with the same readings, as columns. `bytes` is that of one item."""
+    """Messages that each have one item with the same reading names, as columns. `bytes` is the size of one item."""
 
     devices: list[str]
     times_us: list[int]
@@ -81,19 +82,19 @@ class Alike(NamedTuple):
 class _Readings:
     """Collects the readings of one item."""
 
-    __slots__ = ("_ignore", "_names", "_values", "bytes", "found", "left_out", "texts")
+    __slots__ = ("_ignore", "_names", "_values", "bytes", "left_out", "numbers", "texts")
 
     def __init__(self, route: _Route, left_out: list[str]) -> None:
         self._names = route.rule.names
         self._values = route.rule.values
         self._ignore = route.ignore
-        self.found: dict[str, float] = {}
+        self.numbers: dict[str, float] = {}
         self.texts: dict[str, str] = {}
         self.left_out = left_out
         self.bytes = 0
 
     def take(self, value: Any, path: str, depth: int = 0) -> None:
-        """The value at `path`, or every value in it, named by its path. What can be no reading is left out."""
+        """Collect the value at `path` or, recursively, the values in it, named by their paths. Skip invalid values."""
         if value is None or path in self._ignore:
             return
         if isinstance(value, (dict, list)):
@@ -121,20 +122,20 @@ class _Readings:
         except RejectError as error:
             self.left_out.append(str(error))
             return
-        if name in self.found or name in self.texts:
+        if name in self.numbers or name in self.texts:
             raise DecodeError(f"two fields become the reading {quoted(name)}; rename one with `names`")
-        if len(self.found) + len(self.texts) >= READINGS_MAX:
+        if len(self.numbers) + len(self.texts) >= READINGS_MAX:
             raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
         self.bytes += _READING_BYTES + size
         if number is not None:
-            self.found[name] = number
+            self.numbers[name] = number
         if text is not None:
             self.texts[name] = text
             self.bytes += _READING_BYTES + size + len(text.encode())
 
 
 class _Route(NamedTuple):
-    """What a topic says before its payload is looked at; "" where fields of the payload are needed."""
+    """The rule, device and reading name that follow from a topic. A name is "" if it depends on the payload."""
 
     rule: Rule
     device: str
@@ -144,33 +145,34 @@ class _Route(NamedTuple):
 
 
 def _collected(route: _Route, value: Any, reading: Callable[[], str], left_out: list[str]) -> _Readings:
-    """The readings of an object or a plain value; `reading` names one that has no name of its own."""
-    rule, collected = route.rule, _Readings(route, left_out)
+    """Collect the readings of an object or plain value. `reading()` returns the name for a value that has none."""
+    rule = route.rule
+    collector = _Readings(route, left_out)
     if not isinstance(value, dict):
-        collected.take(value, reading())
+        collector.take(value, reading())
     elif rule.value and (rule.value in value or rule.reading.fields):
-        collected.take(value.get(rule.value), reading())
+        collector.take(value.get(rule.value), reading())
     else:
         for path in rule.fields or ("",):
-            collected.take(find(value, path), path)
-    return collected
+            collector.take(find(value, path), path)
+    return collector
 
 
 def _flat_objects(rule: Rule) -> FlatObjects:
     route = _Route(rule, "", "", _ignored(rule.ignore, rule.time))
 
     def read(value: dict[str, Any], reading: str) -> tuple[dict[str, float], int]:
-        collected = _collected(route, value, lambda: reading, [])
-        if collected.left_out:
-            raise RejectError(collected.left_out[0])
-        return collected.found, collected.bytes
+        collector = _collected(route, value, lambda: reading, [])
+        if collector.left_out:
+            raise RejectError(collector.left_out[0])
+        return collector.numbers, collector.bytes
 
     return FlatObjects(read, rule.value)
 
 
 @functools.cache
 def _ignored(ignore: tuple[str, ...], time: str) -> frozenset[str]:
-    """One set for all topics of a rule."""
+    """Return the fields to skip. The set is cached, so that all topics of a rule share it."""
     return frozenset({*ignore, time} - {""})
 
 
@@ -179,12 +181,12 @@ def _no_fields(path: str) -> object:
 
 
 class Decoder:
-    """Decodes the messages of one mapping; what it says of a topic is remembered, for TOPICS_REMEMBERED of them."""
+    """Decodes the messages of one mapping, and caches the routes of up to TOPIC_CACHE_SIZE topics."""
 
     def __init__(self, mapping: Mapping, payload_bytes_max: int) -> None:
         self.mapping = mapping
         self.met: dict[str, tuple[str, str]] = {}
-        """Device -> two different names that both became it; for the caller to say and forget."""
+        """Maps a device to two different names that were both turned into it. The caller reports and clears these."""
         self._payload_bytes_max = payload_bytes_max
         self._routes: dict[str, _Route | None] = {}
         self._named: dict[str, str] = {}
@@ -195,8 +197,11 @@ class Decoder:
         }
 
     def decode(self, topic: str, payload: bytes, received_us: int) -> list[Item]:
-        """The items of one message, none where nothing in it is mapped; DecodeError with the reason where it cannot
-        be read. `received_us` is the time of receipt, microseconds since 1970 UTC."""
+        """Return the items of one message, which are none if nothing in it is mapped.
+
+        `received_us` is the time of receipt in microseconds since 1970 UTC. Raise DecodeError with the reason if the
+        message is invalid.
+        """
         try:
             route = self._routes.get(topic) or self._route(topic)
             if route is None:
@@ -204,7 +209,8 @@ class Decoder:
             if len(payload) > self._payload_bytes_max:
                 raise DecodeError(f"payload of {len(payload)} bytes; payload_bytes_max is {self._payload_bytes_max}")
             if route.flat is not None and (flat := route.flat.read(payload, route.reading)) is not None:
-                rule, (fields, readings, size) = route.rule, flat
+                rule = route.rule
+                fields, readings, size = flat
                 device = route.device or self._device(rule, topic, fields.get)
                 at_us = time_us(fields.get(rule.time), rule.timezone, received_us) if rule.time else None
                 return [Item(device, at_us or received_us, at_us is None, readings, (), size)]
@@ -213,27 +219,27 @@ class Decoder:
             if len(messages) > ITEMS_MAX:
                 raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
             left_out: list[str] = []
-            found = []
+            items = []
             for message in messages:
                 item = self._item(route, topic, message, value, received_us, left_out)
                 if item is not None:
-                    found.append(item)
+                    items.append(item)
         except DecodeError:
             raise
         except RejectError as error:
             raise DecodeError(str(error)) from None
         if left_out:
-            if not found:
+            if not items:
                 raise DecodeError(left_out[0])
-            found[0] = msgspec.structs.replace(found[0], left_out=tuple(left_out))
-        if len(found) > 1 and sum(item.rows for item in found) > READINGS_MAX:
+            items[0] = msgspec.structs.replace(items[0], left_out=tuple(left_out))
+        if len(items) > 1 and sum(item.rows for item in items) > READINGS_MAX:
             raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
-        return found
+        return items
 
     def decode_alike(
         self, topics: Sequence[str], payloads: Sequence[bytes], received_us: Sequence[int]
     ) -> Alike | None:
-        """What `decode` gives for each of these messages, where they are flat objects of one shape."""
+        """Decode many messages at once if they are flat objects with the same layout. Otherwise return None."""
         try:
             routes = [route for topic in topics if (route := self._routes.get(topic) or self._route(topic))]
             if len(routes) < len(topics) or max(map(len, payloads)) > self._payload_bytes_max:
@@ -241,9 +247,9 @@ class Decoder:
             rule, flat = routes[0].rule, routes[0].flat
             if flat is None or any(route.flat is not flat for route in routes):
                 return None
-            if (found := flat.read_alike(payloads, {route.reading for route in routes})) is None:
+            if (result := flat.read_alike(payloads, {route.reading for route in routes})) is None:
                 return None
-            values, readings, size = found
+            values, readings, size = result
             devices = [
                 route.device or self._device(rule, topic, value.get)
                 for route, topic, value in zip(routes, topics, values, strict=True)
@@ -258,9 +264,9 @@ class Decoder:
         return Alike(devices, times_us, measured.count(None), readings, size)
 
     def _route(self, topic: str) -> _Route | None:
-        found = self._routes.get(topic, ...)
-        if found is not ...:
-            return found
+        cached = self._routes.get(topic, ...)
+        if cached is not ...:
+            return cached
         rule = self.mapping.rule_for(topic)
         route = None
         if rule is not None:
@@ -274,30 +280,30 @@ class Decoder:
         return route
 
     def _device(self, rule: Rule, topic: str, field: Field) -> str:
-        """The device's name; where two different ones become the same, that is noted in `met`."""
+        """Return the device's name, and note in `name_collisions` if a different source has produced the same name."""
         text = rule.device.fill(topic, field)
         device = named_device(text)
-        whole = text if rule.identity is None else rule.identity.fill(topic, field)
-        known = self._named.get(device)
-        if known is None:
+        source_name = text if rule.identity is None else rule.identity.fill(topic, field)
+        previous_name = self._named.get(device)
+        if previous_name is None:
             if len(self._named) >= TOPICS_REMEMBERED:
                 self._named.clear()
-            self._named[device] = whole[:_REMEMBERED_CHARACTERS_MAX]
-        elif known != whole[:_REMEMBERED_CHARACTERS_MAX]:
-            self.met[device] = known, whole
+            self._named[device] = source_name[:_REMEMBERED_CHARACTERS_MAX]
+        elif previous_name != source_name[:_REMEMBERED_CHARACTERS_MAX]:
+            self.met[device] = previous_name, source_name
         return device
 
     def _item(
-        self, route: _Route, topic: str, value: Any, around: Any, received_us: int, left_out: list[str]
+        self, route: _Route, topic: str, value: Any, payload: Any, received_us: int, left_out: list[str]
     ) -> Item | None:
-        """What one object or plain value becomes; None: nothing in it is mapped. `around` is the whole payload."""
+        """Decode one object or plain value from `payload`, or return None if nothing in it is mapped."""
         rule = route.rule
 
         def field(path: str) -> object:
-            found = value.get(path) if isinstance(value, dict) else None
-            if found is None:
-                found = find(value, path)
-            return find(around, path) if found is None and value is not around else found
+            field_value = value.get(path) if isinstance(value, dict) else None
+            if field_value is None:
+                field_value = find(value, path)
+            return find(payload, path) if field_value is None and value is not payload else field_value
 
         device = route.device or self._device(rule, topic, field)
         measured_us = time_us(field(rule.time), rule.timezone, received_us) if rule.time else None
@@ -309,26 +315,26 @@ class Decoder:
             if all(cell is None for cell in row):
                 return None
             return Item(device, at_us, measured_us is None, {}, row, size)
-        collected = _collected(route, value, lambda: route.reading or rule.reading.fill(topic, field), left_out)
-        if not collected.found and not collected.texts:
+        collector = _collected(route, value, lambda: route.reading or rule.reading.fill(topic, field), left_out)
+        if not collector.numbers and not collector.texts:
             return None
-        return Item(device, at_us, measured_us is None, collected.found, (), collected.bytes, collected.texts)
+        return Item(device, at_us, measured_us is None, collector.numbers, (), collector.bytes, collector.texts)
 
 
 def _messages(route: _Route, topic: str, value: Any, received_us: int) -> tuple[_Route, list[Any]]:
-    """The messages in a payload, and how they are read."""
+    """Return the route to use for the messages in a payload, and those messages."""
     rule = route.rule
     if rule.unpack is not None:
         return route, rule.unpack(topic, value, received_us)
     if rule.items:
         inner = find(value, rule.items)
         return route, inner if isinstance(inner, list) else [value if inner is None else inner]
-    if not (isinstance(value, list) and value and all(isinstance(one, dict) for one in value)):
+    if not (isinstance(value, list) and value and all(isinstance(element, dict) for element in value)):
         return route, [value]
     if not rule.columns and is_senml(value):
         records = senml(topic, value, received_us)
         if not rule.device.fields and len({record["device"] for record in records}) > 1:
-            # The mapping has one device for all of them: their readings are told apart.
+            # The mapping assigns all records to one device, so prefix the readings to keep them distinct.
             records = [{**record, "name": f"{record['device']}/{record['name']}"} for record in records]
         rule = dataclasses.replace(rule, reading=SENML_NAME, value="value", time="time")
         return route._replace(rule=rule, reading=""), records

@@ -1,8 +1,8 @@
-"""Proposes mappings for messages that were heard: presets for known systems, written-out ones for the rest. Pure.
+"""Propose mappings for sampled messages: presets for known systems, and explicit mappings for the rest. No I/O.
 
-A system is known by its topics and by what its payloads look like. Of other topics, the levels that only say what kind
-of thing follows (`sensor`, `state`) are passed over; of the others the last names the reading where the payload is a
-plain value, and the one before it the device. Each topic is taken by one mapping.
+A known system is recognized by its topics and the structure of its payloads. In other topics, generic levels such as
+`sensor` and `state` are skipped. If the payload is a plain value, the last remaining level names the reading and the
+one before it the device; otherwise the last one names the device. Each topic is matched by one mapping.
 """
 
 from __future__ import annotations
@@ -31,14 +31,12 @@ PAYLOAD_BYTES_MAX = 64 * 1024
 
 
 class Heard(NamedTuple):
-    """A message."""
-
     topic: str
     payload: bytes
 
 
 class Proposal(NamedTuple):
-    """The settings file's text, and how many topics it takes and passes over."""
+    """The text of a settings file, and the numbers of topics that it maps (`taken`) and skips (`passed_over`)."""
 
     text: str
     taken: int
@@ -46,10 +44,10 @@ class Proposal(NamedTuple):
 
 
 _Keys = tuple[tuple[str, str], ...]
-"""A [[mappings]] table without its name: keys, and their values as TOML."""
+"""The keys of a [[mappings]] table except its name, each with its value in TOML syntax."""
 
 
-# What is known
+# Recognizing known systems
 
 
 def _in(value: object, *names: str) -> bool:
@@ -73,8 +71,8 @@ def _shelly(levels: Sequence[str], value: Any) -> str:
 
 
 def _esphome(levels: Sequence[str], _value: Any) -> str:
-    known = len(levels) > 3 and levels[-1] == "state" and levels[-3] in ESPHOME
-    return "/".join([*levels[:-4], "+", "+", "+", "state"]) if known else ""
+    is_esphome = len(levels) > 3 and levels[-1] == "state" and levels[-3] in ESPHOME
+    return "/".join([*levels[:-4], "+", "+", "+", "state"]) if is_esphome else ""
 
 
 def _gateway(levels: Sequence[str], _value: Any) -> str:
@@ -107,7 +105,7 @@ _KNOWN: dict[str, Callable[[Sequence[str], Any], str]] = {
     "meshtastic": _under("msh/#"),
     "rtl_433": _under("rtl_433/+/events"),
     "owntracks": _under("owntracks/#"),
-    "zwave": lambda levels, _value: f"{levels[0]}/#" if any(one.startswith("endpoint_") for one in levels) else "",
+    "zwave": lambda levels, _value: f"{levels[0]}/#" if any(level.startswith("endpoint_") for level in levels) else "",
     "zigbee2mqtt": _zigbee2mqtt,
     "openmqttgateway": _gateway,
     "esphome": _esphome,
@@ -117,10 +115,14 @@ _KNOWN: dict[str, Callable[[Sequence[str], Any], str]] = {
     "neuron": _same_topic(lambda value: _in(value, "node", "group") and (_in(value, "values") or _in(value, "tags"))),
     "telegraf": _same_topic(_telegraf),
 }
-"""Preset -> the filter to subscribe to for a message of its system, "" for others. The first that knows it counts."""
+"""Maps each preset to a function of (topic levels, payload) that returns the filter to subscribe to, or "" for no
+match.
+
+The first match wins.
+"""
 
 
-# The rest
+# Inferring a mapping for other messages
 
 _KINDS = frozenset(
     (
@@ -170,13 +172,15 @@ _DEVICES = (
     "id",
 )
 _PAIRS = (("online", "offline"), ("open", "closed"))
-"""Texts that stand for 1 and 0."""
+"""Pairs of strings that stand for 1 and 0."""
 
 
-def _field(objects: Iterable[dict[str, Any]], names: Sequence[str], kind: Callable[[Any], bool]) -> str:
-    """The first of `names`, in any spelling, that an object has with a value of that kind."""
-    spelled = {key.lower().replace("-", "_"): key for one in objects for key, value in one.items() if kind(value)}
-    return next((spelled[name] for name in names if name in spelled), "")
+def _field(objects: Iterable[dict[str, Any]], names: Sequence[str], accepts: Callable[[Any], bool]) -> str:
+    """Return the first of `names` that a message has with an acceptable value, in its own spelling, or else ""."""
+    by_normalized_name = {
+        key.lower().replace("-", "_"): key for message in objects for key, value in message.items() if accepts(value)
+    }
+    return next((by_normalized_name[name] for name in names if name in by_normalized_name), "")
 
 
 def _is_time(value: Any) -> bool:
@@ -188,70 +192,77 @@ def _is_name(value: Any) -> bool:
 
 
 def _written(levels: Sequence[str], values: Sequence[Any]) -> tuple[_Keys, int | None, int | None]:
-    """What a mapping of the topic says, and the levels of its device and of its reading."""
+    """Return the keys of a mapping for this topic, and the topic levels of its device and its reading."""
     outer = [
-        one for value in values for one in (value if isinstance(value, list) else [value]) if isinstance(one, dict)
+        element
+        for value in values
+        for element in (value if isinstance(value, list) else [value])
+        if isinstance(element, dict)
     ]
-    items = next((key for one in outer for key, value in one.items() if _are_messages(value)), "")
-    inner = [message for one in outer for message in one.get(items, ())] if items else []
+    items = next((key for element in outer for key, value in element.items() if _are_messages(value)), "")
+    inner = [message for element in outer for message in element.get(items, ())] if items else []
     objects = [*inner, *outer]
     keys: dict[str, object] = {}
-    value = _field(objects, _VALUES, lambda one: not isinstance(one, (dict, list)))
-    named = _field([one for one in objects if value in one], _NAMES, _is_name) if value else ""
-    by_topic = not objects or (bool(value) and not named and not items)
+    value = _field(objects, _VALUES, lambda element: not isinstance(element, (dict, list)))
+    name_field = _field([element for element in objects if value in element], _NAMES, _is_name) if value else ""
+    reading_in_topic = not objects or (bool(value) and not name_field and not items)
     device: int | None
-    device, reading = _places(levels, by_topic)
-    field = _field(outer, _DEVICES, lambda one: isinstance(one, (str, int)) and not isinstance(one, bool))
-    several = len({str(one.get(field)) for one in outer}) > 1
-    if field and (len(levels) == 1 or (several and field != "id")):
+    device, reading = _places(levels, reading_in_topic)
+    field = _field(outer, _DEVICES, lambda element: isinstance(element, (str, int)) and not isinstance(element, bool))
+    several_devices = len({str(element.get(field)) for element in outer}) > 1
+    if field and (len(levels) == 1 or (several_devices and field != "id")):
         device = None
         keys["device"] = f"{{field:{field}}}"
         keys["ignore"] = [field]
-    if named:
-        keys["reading"] = f"{{field:{named}}}"
-    elif by_topic:
+    if name_field:
+        keys["reading"] = f"{{field:{name_field}}}"
+    elif reading_in_topic:
         keys["reading"] = f"{{{reading}}}"
-    if (named or (by_topic and objects)) and value != "value":
+    if (name_field or (reading_in_topic and objects)) and value != "value":
         keys["value"] = value
     if items:
         keys["items"] = items
     if time := _field(objects, _TIMES, _is_time):
         keys["time"] = time
-    said = {one for one in values if isinstance(one, str)}
-    if pair := next((pair for pair in _PAIRS if said & set(pair)), None):
+    strings = {element for element in values if isinstance(element, str)}
+    if pair := next((pair for pair in _PAIRS if strings & set(pair)), None):
         keys["values"] = {pair[0]: 1, pair[1]: 0}
-    return tuple((key, _toml(one)) for key, one in sorted(keys.items())), device, reading if by_topic else None
+    return (
+        tuple((key, _toml(element)) for key, element in sorted(keys.items())),
+        device,
+        reading if reading_in_topic else None,
+    )
 
 
 def _are_messages(value: Any) -> bool:
-    """Whether a field has messages of their own: objects that have a value, and a name or a time each."""
+    """Return True if `value` is a list of nested messages: objects that each have a value, and a name or a time."""
     return (
         isinstance(value, list)
         and bool(value)
         and all(
-            isinstance(one, dict)
-            and _field([one], _VALUES, lambda _one: True) != ""
-            and (_field([one], _NAMES, _is_name) or _field([one], _TIMES, _is_time)) != ""
-            for one in value
+            isinstance(item, dict)
+            and _field([item], _VALUES, lambda _value: True) != ""
+            and (_field([item], _NAMES, _is_name) or _field([item], _TIMES, _is_time)) != ""
+            for item in value
         )
     )
 
 
-def _places(levels: Sequence[str], by_topic: bool) -> tuple[int, int]:
-    """The levels of the device and of the reading."""
-    saying = [number for number, level in enumerate(levels) if level.lower() not in _KINDS]
-    if not by_topic:
-        return saying[-1] if saying else len(levels) - 1, -1
-    if len(saying) > 1:
-        return saying[-2], saying[-1]
-    return saying[0] if saying else 0, len(levels) - 1
+def _places(levels: Sequence[str], reading_in_topic: bool) -> tuple[int, int]:
+    """Return the indexes of the topic levels that name the device and the reading."""
+    specific = [number for number, level in enumerate(levels) if level.lower() not in _KINDS]
+    if not reading_in_topic:
+        return specific[-1] if specific else len(levels) - 1, -1
+    if len(specific) > 1:
+        return specific[-2], specific[-1]
+    return specific[0] if specific else 0, len(levels) - 1
 
 
-def _filter(topics: Sequence[str], free: set[int | None]) -> str:
-    """One filter for topics of one length: `free` levels, and those that differ, may be anything."""
+def _filter(topics: Sequence[str], wildcards: set[int | None]) -> str:
+    """Return one filter for topics of equal depth, with `+` for levels that differ and for `wildcards` other than 0."""
     split = [topic.split("/") for topic in topics]
     return "/".join(
-        "+" if (number in free and number) or len(set(level)) > 1 else level[0]
+        "+" if (number in wildcards and number) or len(set(level)) > 1 else level[0]
         for number, level in enumerate(zip(*split, strict=True))
     )
 
@@ -259,36 +270,36 @@ def _filter(topics: Sequence[str], free: set[int | None]) -> str:
 # The proposal
 
 
-def propose(heard: Sequence[Heard]) -> Proposal:
-    """Mappings for all messages, as a settings file that shows what each topic becomes."""
+def propose(messages: Sequence[Heard]) -> Proposal:
+    """Propose mappings for the messages, as a settings file whose comments show what each topic becomes."""
     by_topic: dict[str, list[Any]] = defaultdict(list)
-    for topic, payload in heard:
+    for topic, payload in messages:
         try:
             by_topic[topic].append(parsed(payload))
         except DecodeError:
             by_topic[topic].append(None)
-    known: dict[tuple[str, str], list[str]] = defaultdict(list)
+    by_preset: dict[tuple[str, str], list[str]] = defaultdict(list)
     others: dict[tuple[int, str, tuple[_Keys, int | None, int | None]], list[str]] = defaultdict(list)
     for topic, values in by_topic.items():
         levels = topic.split("/")
-        found = ((name, knows(levels, value)) for value in values for name, knows in _KNOWN.items())
-        preset = next(((name, subscribed) for name, subscribed in found if subscribed), None)
+        detections = ((name, detect(levels, value)) for value in values for name, detect in _KNOWN.items())
+        preset = next(((name, topic_filter) for name, topic_filter in detections if topic_filter), None)
         if preset is not None:
-            known[preset].append(topic)
+            by_preset[preset].append(topic)
         elif any(value is not None for value in values):
             others[(len(levels), levels[0], _written(levels, values))].append(topic)
     tables: list[tuple[str, _Keys]] = [
         (name, (("preset", _toml(name)), *((("topic", _toml(topic)),) if topic != PRESETS[name].topic else ())))
-        for name, topic in known
+        for name, topic in by_preset
     ]
     for (_, _, (keys, device, reading)), topics in others.items():
-        wide = _filter(topics, {device, reading})
-        alone = all(topic in topics or not matches(wide, topic) for topic in by_topic)
-        for subscribed in [wide] if alone else topics:
-            own = (("device", _toml(f"{{{device}}}")),) if device is not None else ()
-            said = (("topic", _toml(subscribed)), *own, *keys)
-            tables.append((_name(subscribed), said))
-    return _shown(tables[:MAPPINGS_MAX], heard)
+        common_filter = _filter(topics, {device, reading})
+        is_exclusive = all(topic in topics or not matches(common_filter, topic) for topic in by_topic)
+        for topic_filter in [common_filter] if is_exclusive else topics:
+            device_entry = (("device", _toml(f"{{{device}}}")),) if device is not None else ()
+            entries = (("topic", _toml(topic_filter)), *device_entry, *keys)
+            tables.append((_name(topic_filter), entries))
+    return _shown(tables[:MAPPINGS_MAX], messages)
 
 
 def _name(topic: str) -> str:
@@ -296,8 +307,14 @@ def _name(topic: str) -> str:
 
 
 def toml_text(text: str) -> str:
-    """`text` as a TOML string, in which a terminal finds nothing to obey."""
-    return '"' + "".join(_escape(one) if one in '"\\' or not one.isprintable() else one for one in text) + '"'
+    """Quote `text` as a TOML string, escaping control characters so that it is safe to print to a terminal."""
+    return (
+        '"'
+        + "".join(
+            _escape(character) if character in '"\\' or not character.isprintable() else character for character in text
+        )
+        + '"'
+    )
 
 
 def _escape(character: str) -> str:
@@ -306,43 +323,46 @@ def _escape(character: str) -> str:
 
 def _toml(value: object) -> str:
     if isinstance(value, dict):
-        return "{ " + ", ".join(f"{key} = {one}" for key, one in value.items()) + " }"
+        return "{ " + ", ".join(f"{key} = {item}" for key, item in value.items()) + " }"
     return f"[{', '.join(map(toml_text, value))}]" if isinstance(value, list) else toml_text(str(value))
 
 
-def _shown(tables: Sequence[tuple[str, _Keys]], heard: Sequence[Heard]) -> Proposal:
+def _shown(tables: Sequence[tuple[str, _Keys]], messages: Sequence[Heard]) -> Proposal:
     parts: list[str] = []
-    taken: set[str] = set()
+    mapped_topics: set[str] = set()
     names: set[str] = set()
-    for wanted, keys in tables:
-        name = next(one for one in (wanted, *(f"{wanted}-{number}" for number in range(2, 99))) if one not in names)
+    for base_name, keys in tables:
+        name = next(
+            item for item in (base_name, *(f"{base_name}-{number}" for number in range(2, 99))) if item not in names
+        )
         names.add(name)
-        text = "\n".join(["[[mappings]]", f"name = {_toml(name)}", *(f"{key} = {one}" for key, one in keys)])
+        text = "\n".join(["[[mappings]]", f"name = {_toml(name)}", *(f"{key} = {item}" for key, item in keys)])
         (mapping,) = read_mappings(Path("proposal"), text)
-        becomes = _becomes(mapping, heard)
-        taken |= becomes.keys()
-        lines = [f"#   {_toml(topic)[1:-1]} -> {what}" for topic, what in becomes.items()]
+        previews = _becomes(mapping, messages)
+        mapped_topics |= previews.keys()
+        lines = [f"#   {_toml(topic)[1:-1]} -> {preview}" for topic, preview in previews.items()]
         parts.append("\n".join([*lines, text]))
-    passed_over = sorted({topic for topic, _ in heard} - taken)
-    if passed_over:
-        parts.append("\n".join(["# passed over:", *(f"#   {_toml(topic)[1:-1]}" for topic in passed_over)]))
-    return Proposal("\n\n".join(parts) + "\n", len(taken), len(passed_over))
+    skipped = sorted({topic for topic, _ in messages} - mapped_topics)
+    if skipped:
+        parts.append("\n".join(["# skipped:", *(f"#   {_toml(topic)[1:-1]}" for topic in skipped)]))
+    return Proposal("\n\n".join(parts) + "\n", len(mapped_topics), len(skipped))
 
 
-def _becomes(mapping: Mapping, heard: Sequence[Heard]) -> dict[str, str]:
-    """Topic -> what its last message becomes."""
-    decoder, found = Decoder(mapping, PAYLOAD_BYTES_MAX), {}
-    for topic, payload in heard:
+def _becomes(mapping: Mapping, messages: Sequence[Heard]) -> dict[str, str]:
+    """Return a description of what the mapping makes of each topic's last message."""
+    decoder = Decoder(mapping, PAYLOAD_BYTES_MAX)
+    previews = {}
+    for topic, payload in messages:
         try:
             items = decoder.decode(topic, payload, 0)
         except DecodeError as error:
-            found[topic] = f"a dead letter: {_toml(str(error))[1:-1]}"
+            previews[topic] = f"a dead letter: {_toml(str(error))[1:-1]}"
             continue
         if items:
-            found[topic] = _told(items[0]) + (f" ... {len(items)} in all" if len(items) > 1 else "")
-    for device, (one, other) in decoder.met.items():
-        found[f"{one} and {other}"] = f"both the device {device}: tell them apart with `device`"
-    return found
+            previews[topic] = _told(items[0]) + (f" ... {len(items)} in all" if len(items) > 1 else "")
+    for device, (first, second) in decoder.met.items():
+        previews[f"{first} and {second}"] = f"both the device {device}: tell them apart with `device`"
+    return previews
 
 
 def _told(item: Item) -> str:

@@ -1,10 +1,12 @@
-"""The commonest payload, read quickly: one JSON object with nothing nested, whose readings are numbers.
+"""A fast path for the most common payload: a flat JSON object whose readings are numbers. No I/O.
 
-A device sends the same fields again and again, so what a rule makes of them is worked out once; and the records
-of a Kafka topic are mostly all alike, so they are read as columns. Pure.
+A device sends the same fields every time, so the effect of a rule on a set of fields is computed once and cached. The
+records of a Kafka topic mostly have the same fields too, so many of them can be read at once as columns.
 
-**Delivery**: a payload gives exactly what `decode.py` makes of it, or None, and is then left to that.
-**Bounds**: SHAPES_MAX sets of fields, of payloads up to PAYLOAD_BYTES_MAX.
+Guarantees: the result is either exactly what the general path in `decode.py` would produce, or None, in which case that
+path is used.
+
+Limits: SHAPES_MAX sets of fields are cached, and payloads have at most PAYLOAD_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -27,16 +29,21 @@ _NUMBERS = (float, int, bool)
 _parse = msgspec.json.Decoder(dict[str, float | int | bool | str | None]).decode
 
 Read = Callable[[dict[str, Any], str], tuple[dict[str, float], int]]
-"""(object, the reading that its topic names) -> readings and their bytes; RejectError where there is more to say."""
+"""The general path: takes (object, reading name from the topic) and returns the readings and their size.
+
+It raises RejectError if the object needs more than the fast path can do.
+"""
 
 
 class _Shape(NamedTuple):
-    """Of all objects with the same fields and types."""
+    """How to read all objects that have the same fields and types."""
 
     quotes: int
-    """How many the payload has. With more, a field may be there twice, of which msgspec would keep the last."""
+    """The expected number of quote characters. More could mean a duplicate field, which msgspec would silently
+    overwrite.
+    """
     fields: tuple[tuple[str, str], ...]
-    """(reading, field)"""
+    """Pairs of (reading name, field name)."""
     bytes: int
 
 
@@ -44,16 +51,16 @@ _OTHER = _Shape(-1, (), 0)
 
 
 class FlatObjects:
-    """Those of one rule."""
+    """The fast path for one rule."""
 
     def __init__(self, read: Read, value_field: str) -> None:
-        """The topic names the reading of an object that has `value_field`."""
+        """If an object has the field `value_field`, the name of its reading comes from the topic."""
         self._value_field = value_field
         self._read = read
         self._shapes: dict[tuple[object, ...], _Shape] = {}
 
     def read(self, payload: bytes, reading: str) -> tuple[dict[str, Any], dict[str, float], int] | None:
-        """The object, its readings and their bytes in a batch."""
+        """Return the object, its readings and their size in a batch, or None if the fast path does not apply."""
         if len(payload) > PAYLOAD_BYTES_MAX or payload[:1] != b"{":
             return None
         try:
@@ -74,8 +81,11 @@ class FlatObjects:
     def read_alike(
         self, payloads: Sequence[bytes], readings: set[str]
     ) -> tuple[list[dict[str, Any]], dict[str, list[float]], int] | None:
-        """As `read` for each, where all have one shape: the objects, a column for each reading, and the bytes of one.
-        `readings` are those that their topics name."""
+        """Read payloads that all have the same layout, or return None if they do not.
+
+        Return the objects, one column per reading, and the size of one object. `readings` are the reading names from
+        the payloads' topics.
+        """
         quotes = {payload.count(b'"') for payload in payloads}
         if len(quotes) > 1 or max(map(len, payloads)) > PAYLOAD_BYTES_MAX:
             return None
@@ -103,15 +113,17 @@ class FlatObjects:
         return shape or _OTHER
 
     def _shape(self, value: dict[str, Any], reading: str) -> _Shape:
-        """The rule is asked with each field's number as its value: the readings then say where they come from."""
+        """Apply the rule to an object whose values are the fields' indexes, which reveals the field behind each
+        reading.
+        """
         names = list(value)
         try:
             readings, size = self._read(
-                {name: None if value[name] is None else float(n) for n, name in enumerate(names)}, reading
+                {name: None if value[name] is None else float(index) for index, name in enumerate(names)}, reading
             )
         except RejectError:
             return _OTHER
         fields = tuple((name, names[int(number)]) for name, number in readings.items())
         if not fields or any(type(value[field]) not in _NUMBERS for _, field in fields):
             return _OTHER
-        return _Shape(2 * (len(value) + sum(type(one) is str for one in value.values())), fields, size)
+        return _Shape(2 * (len(value) + sum(type(field_value) is str for field_value in value.values())), fields, size)

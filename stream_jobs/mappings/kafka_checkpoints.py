@@ -1,11 +1,11 @@
-"""What makes each record of a Kafka topic rows once: the numbers of a chunk's batches, kept before these are appended.
+"""Make the records of a Kafka topic become rows exactly once, by committing batch numbers before the batches. No I/O.
 
-Records are taken in chunks of one partition. Before the log gets anything of a chunk, its `Plan` is committed with the
-offset of its first record: where the chunk ends, and the numbers of its batches. A process that is killed leaves it
-there; the next one makes the same batches of the same records under the same numbers, and deduplication drops those
-that the log has. Pure.
+Records are processed in chunks of one partition. Before any batch of a chunk is appended, a `ChunkPlan` is committed
+together with the offset of the chunk's first record. The plan says where the chunk ends and how its batches are
+numbered. If the process is killed, the next one finds the plan and builds the same batches with the same numbers, and
+deduplication drops those that are already in the log.
 
-**Bounds**: a plan of a few bytes for each stream in the chunk.
+A plan takes a few bytes for each stream in the chunk.
 """
 
 from __future__ import annotations
@@ -25,51 +25,51 @@ __all__ = ["BY_DEVICE", "Plan", "SharedEpoch", "digest"]
 
 _VERSION = 2
 BY_DEVICE = 1
-"""The version in which each device had its own batches."""
+"""The plan version in which each device had its own batches."""
 
 
 def digest(log_id: str, batches: Sequence[Batch]) -> int:
-    """Differs where the log is another, or the mapping makes other batches of the records now."""
-    found = zlib.crc32(log_id.encode())
+    """Return a checksum that changes if the log was recreated or the mapping now builds different batches."""
+    checksum = zlib.crc32(log_id.encode())
     for batch in batches:
-        found = zlib.crc32(batch.body, zlib.crc32(f"{batch.device} {batch.stream}".encode(), found))
-    return found
+        checksum = zlib.crc32(batch.body, zlib.crc32(f"{batch.device} {batch.stream}".encode(), checksum))
+    return checksum
 
 
 class Plan(msgspec.Struct, array_like=True, frozen=True):
-    """Of the chunk that begins at the offset committed with it."""
+    """Describes the chunk that starts at the offset with which the plan is committed."""
 
     version: int
     end: int
-    """Offset after its last record."""
+    """The offset after the chunk's last record."""
     time_us: int
-    """Time of receipt of records that have none."""
+    """The time of receipt for records that have no timestamp."""
     digest: int
     epoch: int
     seqs: list[int]
-    """The last seq before the chunk, of each name in the order in which it first has a batch."""
+    """The last seq before the chunk for each producer name, in the order of the names' first batches."""
 
     @classmethod
     def of(cls, end: int, time_us: int, digest: int, numbers: SharedEpoch, batches: Sequence[Batch]) -> Plan:
-        """For batches that are not numbered yet."""
+        """Create the plan for batches that have not been numbered yet."""
         return cls(_VERSION, end, time_us, digest, numbers.epoch, [numbers.last(name) for name in _devices(batches)])
 
     def resume(self, numbers: SharedEpoch, batches: Sequence[Batch]) -> None:
-        """From now on `numbers` gives the batches those that they had."""
+        """Reset `numbers` so that it gives the batches the same numbers as they had before."""
         numbers.resume(self.epoch, dict(zip(_devices(batches), self.seqs, strict=True)))
 
     def note(self) -> str:
-        """As text, to be kept with an offset."""
+        """Encode the plan as the metadata string of a committed offset."""
         return base64.b64encode(zlib.compress(msgspec.msgpack.encode(self))).decode()
 
     @classmethod
-    def read(cls, note: str) -> Plan | None:
-        """The plan in a note; None where there is none that this version knows."""
+    def read(cls, metadata: str) -> Plan | None:
+        """Decode an offset's metadata. Return None if it contains no plan of a known version."""
         try:
-            found = msgspec.msgpack.decode(zlib.decompress(base64.b64decode(note, validate=True)), type=cls)
+            plan = msgspec.msgpack.decode(zlib.decompress(base64.b64decode(metadata, validate=True)), type=cls)
         except (*UNREADABLE, ValueError, zlib.error):
             return None
-        return found if found.version in (BY_DEVICE, _VERSION) else None
+        return plan if plan.version in (BY_DEVICE, _VERSION) else None
 
 
 def _devices(batches: Sequence[Batch]) -> list[str]:
@@ -77,25 +77,25 @@ def _devices(batches: Sequence[Batch]) -> list[str]:
 
 
 class SharedEpoch(Numbers):
-    """One epoch for all devices, so that a plan has little to say. `begin` it first."""
+    """Uses one session id for all devices, which keeps plans small. Call `start_session()` first."""
 
     def __init__(self, random_32: Callable[[], int]) -> None:
         super().__init__(0, random_32)
         self.epoch = 0
 
     def begin(self, time_us: int) -> None:
-        """A new epoch, in which nobody has had a number yet."""
+        """Start a new producer session in which no seq has been assigned yet."""
         self._devices.clear()
         self.epoch = new_epoch(time_us, self._random_32(), self._last_created_s)
         self._last_created_s = epoch_created_s(self.epoch)
 
     def last(self, device: str) -> int:
-        """The last seq that the device was given."""
-        found = self._devices.get(device)
-        return 0 if found is None else found.seq
+        """Return the last seq assigned to the device, or 0."""
+        session = self._devices.get(device)
+        return 0 if session is None else session.seq
 
     def resume(self, epoch: int, seqs: dict[str, int]) -> None:
-        """Go on in an epoch of an earlier process, with these devices only: nobody knows of the others."""
+        """Continue an earlier process's session for these devices only, since the seqs of all others are unknown."""
         self._devices.clear()
         self.epoch = epoch
         for name, seq in seqs.items():
@@ -104,8 +104,8 @@ class SharedEpoch(Numbers):
     def _epoch_for(self, _time_us: int) -> int:
         return self.epoch
 
-    def renew(self, waiting: list[Batch], time_us: int) -> None:
-        """The log has lost records: a new epoch, and new numbers for what waits, in order."""
+    def renew(self, pending: list[Batch], time_us: int) -> None:
+        """Start a new session and renumber the pending batches in order, after the log lost records."""
         self.begin(time_us)
-        for batch in waiting:
+        for batch in pending:
             self.number(batch, time_us)

@@ -1,13 +1,15 @@
-"""A mapping that reads a Kafka topic, in a thread of its own.
+"""Run a mapping that reads a Kafka topic, in its own thread.
 
-**Delivery**: each record becomes rows once, also when this process is killed at any moment (`chunks.py`); only what
-cannot be read may be twice in the dead letters. Offsets are committed when the log has the rows. Rows come twice where
-the log, the mapping or its settings changed while a chunk was under way, and where the server has lost the offsets. A
-topic that does not exist is awaited.
-The rows of a chunk share batches, under the name of the topic's partition: a batch costs the same for one row and for
-thousands.
-**Bounds**: one chunk at a time, of RECORDS_MAX records and about CHUNK_BYTES_MAX; `stop` ends within `stop_timeout_s`
-and the timeouts of one call each to server and log.
+The rows of a chunk share batches, under a producer name for the topic's partition, because a batch costs the same for
+one row as for thousands. If the topic does not exist, the mapping waits for it.
+
+Guarantees: each record becomes rows exactly once, even if the process is killed at any time (see
+`kafka_checkpoints.py`). An undecodable record may become two dead letters. Offsets are committed once the rows are in
+the log. Rows are duplicated if the log, the mapping or its settings changed while a chunk was in flight, or if Kafka
+has lost the committed offsets.
+
+Limits: one chunk of at most RECORDS_MAX records and about CHUNK_BYTES_MAX is processed at a time. After `stop()`, the
+thread exits within `stop_timeout_s` plus the timeouts of one call to the source and one to the log.
 """
 
 from __future__ import annotations
@@ -40,31 +42,32 @@ _log = logging.getLogger(__name__)
 
 CHUNK_BYTES_MAX = 4 * MIB
 CHUNK_DEVICES = 250
-"""After so many a chunk of an earlier version, in which each device had its own batches, took no more records."""
+"""The maximum number of devices in a chunk of the earlier plan version, in which each device had its own batches."""
 ALIKE_RECORDS = 100
-"""So many are read at once where they are alike; they give the same batches as one by one."""
+"""This many records are decoded at once if they have the same layout. The batches are the same as one by one."""
 _FROM_MS = 946_684_800_000
-"""2000-01-01: what is older is no time at which somebody wrote a record."""
+"""2000-01-01. An earlier record timestamp is treated as missing."""
 _RETRY_S = (0.5, 5.0)
 _READ_S = 0.2
 _PARTITIONS_INTERVAL_S = 10.0
+"""The time between checks for new partitions."""
 _WAITING_S = 1.0
-"""Between two looks for new partitions, and for a topic that does not exist."""
+"""The time between checks for a topic that does not exist yet."""
 _COMMIT_INTERVAL_S = 3600.0
-"""Kafka forgets the offsets of a group that commits none for a week."""
+"""Offsets are recommitted this often, because Kafka expires those of a group that commits nothing for a week."""
 
 
 class _UnfinishedError(Exception):
-    """`stop` was called, and the log does not take what is under way."""
+    """`stop()` was called, and the log did not accept the pending appends in time."""
 
 
 class KafkaMapping:
-    """From `start` to `close`; `failure` is why it ended by itself."""
+    """Reads the topic from `start()` to `close()`. `failure` holds the exception if the thread has crashed."""
 
-    def __init__(self, intake: Intake, settings: MappingSettings, clock: Clock, alarm: Callable[[str], None]) -> None:
-        self._intake = intake
-        self.mapping = intake.mapping
-        self.counts = intake.counts
+    def __init__(self, handler: Intake, settings: MappingSettings, clock: Clock, alarm: Callable[[str], None]) -> None:
+        self._intake = handler
+        self.mapping = handler.mapping
+        self.counts = handler.counts
         self.state = "connecting"
         self.waiting_for = ""
         self.unacknowledged = 0
@@ -80,28 +83,27 @@ class KafkaMapping:
         self._stop_at_s = 0.0
         self._thread = threading.Thread(target=self._run, name=f"mapping-{self.mapping.name}", daemon=True)
         self._positions: dict[int, int] = {}
-        """Partition -> the offset below which the log has all rows."""
+        """For each partition, the offset below which all rows are in the log."""
         self._untold: set[int] = set()
-        """Partitions whose position is not committed yet."""
+        """The partitions whose position has not been committed yet."""
         self._committed_at_s = 0.0
 
     @property
     def ready(self) -> bool:
-        """Whether it takes what comes, once there is something to read."""
+        """Whether the mapping is reading, or only waiting for its topic to be created."""
         return self.state in ("connected", "waiting")
 
     def start(self) -> None:
-        """Begin."""
         self._thread.start()
 
     def stop(self) -> None:
-        """End soon."""
+        """Ask the thread to stop, without waiting for it."""
         if not self._stopping.is_set():
             self._stop_at_s = time.monotonic() + self._settings.stop_timeout_s
             self._stopping.set()
 
     def close(self) -> None:
-        """Wait for the end."""
+        """Stop the thread and wait for it."""
         self.stop()
         if self._thread.ident is not None:
             self._thread.join()
@@ -120,8 +122,8 @@ class KafkaMapping:
                     self._stopping.wait(backoff.next_s())
             self._close_epoch()
         except _UnfinishedError:
-            _log.info("mapping %s: ended with a chunk under way, which the next start goes on with", self.mapping.name)
-        except BaseException as error:  # noqa: BLE001 - the process's thread raises it
+            _log.info("mapping %s: stopped with a chunk in flight; the next start will resume it", self.mapping.name)
+        except BaseException as error:  # noqa: BLE001 - the main thread reraises it
             self.failure = error
         finally:
             self.state = "stopped"
@@ -129,7 +131,7 @@ class KafkaMapping:
     # Reading
 
     def _read(self, backoff: Backoff) -> None:
-        """Connect and read until `stop`."""
+        """Connect and process records until `stop()` is called."""
         reader = TopicReader(
             self._servers,
             self.mapping.kafka,
@@ -144,29 +146,31 @@ class KafkaMapping:
                 self._numbers.begin(self._clock.time_us())
             self._positions.clear()
             self._untold.clear()
-            look_at_s = 0.0
+            discover_at_s = 0.0
             while not self._stopping.is_set():
-                began_s = time.monotonic()
-                if began_s >= look_at_s:
-                    look_at_s = began_s + (_PARTITIONS_INTERVAL_S if self._find_partitions(reader) else _WAITING_S)
+                started_s = time.monotonic()
+                if started_s >= discover_at_s:
+                    discover_at_s = started_s + (
+                        _PARTITIONS_INTERVAL_S if self._find_partitions(reader) else _WAITING_S
+                    )
                     backoff.reset()
                 if not self._positions:
                     self._stopping.wait(_READ_S)
                     continue
-                found = reader.read(_READ_S)
-                for partition, records in found.items():
+                fetched = reader.read(_READ_S)
+                for partition, records in fetched.items():
                     self._take(reader, partition, records)
-                if not found:
+                if not fetched:
                     self._tell(reader)
                 elif not reader.behind:
-                    # Rows of a device are collected into one batch.
-                    self._stopping.wait(began_s + self._settings.flush_interval_s - time.monotonic())
+                    # Let more records accumulate, so that their rows share a batch.
+                    self._stopping.wait(started_s + self._settings.flush_interval_s - time.monotonic())
             self._tell(reader)
         finally:
             reader.close()
 
     def _find_partitions(self, reader: TopicReader) -> bool:
-        """Begin with partitions that are new; whether there are any at all."""
+        """Start reading any new partitions. Return False if the topic does not exist."""
         partitions = reader.partitions()
         if not partitions:
             if not self.waiting_for:
@@ -184,19 +188,20 @@ class KafkaMapping:
         return True
 
     def _position(self, reader: TopicReader, partition: int) -> int:
-        """Where to go on, after what an earlier process had under way."""
-        (first, end), committed = reader.kept(partition), reader.committed(partition)
+        """Finish the chunk that an earlier process had in flight, if any, and return the offset to continue from."""
+        first, end = reader.kept(partition)
+        committed = reader.committed(partition)
         if committed is None:
             return first
         plan = Plan.read(committed.note)
         position = committed.offset if plan is None else plan.end
         if position > end:
-            self._alarm(f"{self._named(partition)} ends at {end} and had {position} records: all are read anew")
+            self._alarm(f"{self._named(partition)} ends at {end} and had {position} records: reading it from the start")
             return first
         if committed.offset < first:
             self._alarm(
                 f"{self._named(partition)} has lost its records from {committed.offset} to {first - 1} before all were "
-                "read; keep them for longer (retention.ms)"
+                "read; increase retention.ms"
             )
         elif plan is not None:
             self._take(reader, partition, reader.between(partition, committed.offset, plan.end), plan)
@@ -206,7 +211,7 @@ class KafkaMapping:
         return f"mapping {self.mapping.name}: {self.mapping.kafka}/{partition}"
 
     def _tell(self, reader: TopicReader) -> None:
-        """Commit what is done, where no plan has said it."""
+        """Commit the positions that have not already been committed along with a plan."""
         now_s = time.monotonic()
         if now_s - self._committed_at_s > _COMMIT_INTERVAL_S:
             self._untold.update(self._positions)
@@ -220,74 +225,82 @@ class KafkaMapping:
     def _take(
         self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: Plan | None = None
     ) -> None:
-        """Rows of these records into the log, one chunk after the other; `plan` is an earlier process's for them."""
+        """Append the rows of these records, chunk by chunk. `plan` is an earlier process's plan for them."""
         while records:
             time_us = self._clock.time_us() if plan is None else plan.time_us
             by_device = plan is not None and plan.version == BY_DEVICE
             session = "" if by_device else f"mapping.{self.mapping.name}.{partition}"
-            taken, batches, letters = self._decoded(records, time_us, session)
-            end, found = records[taken - 1].offset + 1, digest(self.log_writer.log_id, batches)
-            resumed = plan is not None and plan.digest == found
+            record_count, batches, dead_letters = self._decoded(records, time_us, session)
+            end = records[record_count - 1].offset + 1
+            chunk_digest = digest(self.log_writer.log_id, batches)
+            resumed = plan is not None and plan.digest == chunk_digest
             if plan is not None and resumed:
                 plan.resume(self._numbers, batches)
             else:
-                note = Plan.of(end, time_us, found, self._numbers, batches).note()
-                assert len(note) <= NOTE_BYTES_MAX, "a number for each stream"
+                metadata = Plan.of(end, time_us, chunk_digest, self._numbers, batches).note()
+                assert len(metadata) <= NOTE_BYTES_MAX, "a number for each stream"
                 self._untold.discard(partition)
-                told = {other: Position(self._positions[other]) for other in self._untold}
-                reader.commit({**told, partition: Position(records[0].offset, note)})
+                other_offsets = {other: Position(self._positions[other]) for other in self._untold}
+                reader.commit({**other_offsets, partition: Position(records[0].offset, metadata)})
                 self._untold.clear()
-            self.unacknowledged = taken
-            self._append([*batches, *letters])
+            self.unacknowledged = record_count
+            self._append([*batches, *dead_letters])
             self.unacknowledged = 0
             self._positions[partition] = end
             self._untold.add(partition)
             if resumed or len(self._numbers) > self._settings.devices_max:
                 self._new_epoch()
-            records, plan = records[taken:], None
+            records = records[record_count:]
+            plan = None
 
     def _decoded(
         self, records: Sequence[TopicRecord], time_us: int, session: str
     ) -> tuple[int, list[Batch], list[Letter]]:
-        """How many records make a chunk, and what they become: the same for the same records. `session` is the name
-        under which all of them go; empty: each device's its own."""
+        """Decode the next chunk, and return its number of records, its batches and its dead letters.
+
+        The same records always give the same result. All batches use the producer name `session`; if that is empty,
+        each device has its own batches.
+        """
         session_of = (lambda _: session) if session else None
-        collector, letters, taken = Collector(self._settings.batch_rows_max, session_of), [], 0
+        collector = Collector(self._settings.batch_rows_max, session_of)
+        dead_letters = []
+        record_count = 0
         devices: set[str] = set()
         topic_of = functools.cache(self.mapping.topic_of)
         add_alike = functools.partial(collector.add_alike, self.mapping, session, CHUNK_BYTES_MAX)
         for first in range(0, len(records), ALIKE_RECORDS):
-            some = records[first : first + ALIKE_RECORDS]
-            topics, payloads = [topic_of(one.key) for one in some], [one.value or b"" for one in some]
-            received_us = [ms * 1000 if (ms := one.timestamp or 0) >= _FROM_MS else time_us for one in some]
+            group = records[first : first + ALIKE_RECORDS]
+            topics = [topic_of(record.key) for record in group]
+            payloads = [record.value or b"" for record in group]
+            received_us = [ms * 1000 if (ms := record.timestamp or 0) >= _FROM_MS else time_us for record in group]
             if session and self._intake.take_alike(topics, payloads, received_us, add_alike):
-                taken += len(some)
+                record_count += len(group)
                 continue
             for topic, payload, at_us in zip(topics, payloads, received_us, strict=True):
                 if (not session and len(devices) >= CHUNK_DEVICES) or collector.bytes >= CHUNK_BYTES_MAX:
                     break
-                taken += 1
-                items, letter = self._intake.take(topic, payload, at_us)
-                if letter is not None:
-                    letters.append(Letter("", topic, letter, None))
+                record_count += 1
+                items, dead_letter = self._intake.take(topic, payload, at_us)
+                if dead_letter is not None:
+                    dead_letters.append(Letter("", topic, dead_letter, None))
                 for item in items:
                     collector.add(self.mapping, item, Taken(0, 0))
                     devices.add(item.device)
-            if taken < first + len(some):
+            if record_count < first + len(group):
                 break
         self._intake.tell()
-        return taken, collector.take(everything=True), letters
+        return record_count, collector.take(everything=True), dead_letters
 
     # The log
 
     def _append(self, entries: Sequence[Entry]) -> None:
-        """Returns when the log has them."""
+        """Append the entries and wait until they are durable."""
         for entry in entries:
             self.log_writer.put(entry)
         self._until(lambda: not self.log_writer.entries)
 
     def _until(self, done: Callable[[], bool]) -> None:
-        """Let the log's side work until `done`. _UnfinishedError where that is not in time."""
+        """Drive the log writer until `done()` is true. Raise _UnfinishedError if the mapping is stopped before that."""
         writer = self.log_writer
         while True:
             writer.tick(self._clock.monotonic_s())
@@ -304,7 +317,7 @@ class KafkaMapping:
         self._numbers.begin(self._clock.time_us())
 
     def _close_epoch(self) -> None:
-        """The devices send nothing more in this epoch."""
+        """Append the close records of the current producer session."""
         self._append([Letter(device, "", value, None) for device, value in self._numbers.closed(everything=True)])
 
     def _count(self, entry: Entry) -> None:
@@ -313,7 +326,7 @@ class KafkaMapping:
             self.durable_rows += entry.rows
 
     def status(self) -> dict[str, Any]:
-        """For the status file."""
+        """Return this mapping's entry for the status file."""
         return {
             "mapping": self.mapping.name,
             "topic": self.mapping.topic,

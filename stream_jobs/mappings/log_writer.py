@@ -1,14 +1,16 @@
-"""Appends batches of third-party devices to the log: in order, and again after a failure.
+"""Append the batches of third-party devices to the message log, in order, and retry after failures.
 
-After a failed append the producer is replaced, and everything not confirmed is appended again in the same order under
-the same (device, epoch, seq); deduplication drops what got there twice. When a shard moves, what of its devices is not
-confirmed waits until the new partition has taken the shard up, and is appended there.
+After a failed append, the producer is replaced and all unconfirmed entries are appended again, in the same order and
+with the same (device, epoch, seq). Deduplication drops any that arrive twice. When a shard moves, its unconfirmed
+entries wait until the new partition owns the shard, and are then appended there.
 
-**Delivery**: an entry is done when the log has it (acks=all), no marker can have come before it that fences it
-(`placement.py`) and, for a batch, everything before it of its device is done. Where the log was made anew or truncated,
-devices get new epochs. **Bounds**: the caller bounds `bytes`; every call to the log has its timeout; a log that does
-not answer is asked again after 0.1 to 5 s. The shard tables are read every LOOK_INTERVAL_S, and as soon as an answer's
-offset does not follow the last one; one such look at a time.
+Guarantees: an entry is done when the log has acknowledged it (acks=all) and no marker that fences it can precede it
+(see `shard_placement.py`). For a batch, all earlier batches of its device must be done too. If the log was recreated or
+truncated, devices get new producer sessions.
+
+Limits: the caller must limit `bytes`. Every call to the log has a timeout, and an unreachable log is retried with a
+backoff of 0.1 to 5 s. The shard tables are polled every TABLE_POLL_INTERVAL_S, and immediately if an append's offset
+does not follow the previous one. Only one poll runs at a time.
 """
 
 from __future__ import annotations
@@ -45,12 +47,12 @@ _RETRY_S = (0.1, 5.0)
 APPENDS_AT_ONCE_MAX = 500
 LOOK_INTERVAL_S = 1.0
 LOOK_WAITING_S = 0.1
-"""While a shard's new partition is waited for."""
+"""The poll interval while entries are waiting for a shard to reach its new partition."""
 WAITING_ALARM_S = 60.0
 
 
 class Client(Log, Protocol):
-    """What is needed of `kafka_client.LogClient`."""
+    """The methods of `kafka_client.LogClient` that the writer uses."""
 
     def ensure_topics(self, partitions: int) -> None: ...
 
@@ -58,7 +60,7 @@ class Client(Log, Protocol):
 
 
 class Letter(NamedTuple):
-    """A dead letter (`device` is "") or a close record, ready for the log."""
+    """An encoded dead letter (`device` is "") or close record. `taken` is the message that waits for it, if any."""
 
     device: str
     topic: str
@@ -67,17 +69,18 @@ class Letter(NamedTuple):
 
     @property
     def bytes(self) -> int:
-        """Its size."""
         return len(self.value)
 
 
 Entry = Batch | Letter
 
 Submit = Callable[..., "Future[Any]"]
-"""Calls a function with its arguments in another thread, one after the other, as an executor does."""
+"""Runs a function in another thread, one call at a time, like `Executor.submit`."""
 
 
 class _Answer(NamedTuple):
+    """The result of append attempt `flight` for the entry with this `number`."""
+
     flight: int
     number: int
     partition: int
@@ -86,7 +89,7 @@ class _Answer(NamedTuple):
 
 
 class LogWriter(Wakeup):
-    """For the mapping's one thread, which answers wake."""
+    """Queues and appends a mapping's entries. Not thread-safe. Append results wake up the owner through `fileno()`."""
 
     def __init__(
         self,
@@ -115,25 +118,25 @@ class LogWriter(Wakeup):
         self._look: Future[Look] | None = None
         self._looked_at_s = 0.0
         self._covered = 0
-        """So many of the answers that wait were there when the look began."""
+        """The number of unverified results that had arrived when the current poll started."""
         self._tables_end = 0
         self._places: list[Place] = []
         self.sessions = Sessions(settings.name)
         self._taken_up: set[tuple[int, Place]] = set()
         self._waiting: dict[int, list[int]] = {}
-        """Shard -> entries that wait for its new partition."""
+        """For each moving shard, the entries that wait for it to reach its new partition."""
         self._waiting_since_s = 0.0
         self._waiting_told = False
         self._unverified: deque[_Answer] = deque()
         self._verified: dict[int, int] = {}
-        """Partition -> offset below which no marker can fence what we appended."""
+        """For each partition, the offset below which no marker can have fenced this writer's records."""
         self._topic_id = ""
         self._ends: dict[int, int] = {}
         self._entries: dict[int, Entry] = {}
         self._unsent: deque[int] = deque()
         self._last_number = 0
         self._flying: dict[int, int] = {}
-        """Entry -> its append under way."""
+        """Maps the number of each entry in flight to the id of its current append attempt."""
         self._flights = 0
         self._answers: deque[_Answer] = deque()
         self._retry_at_s = 0.0
@@ -144,7 +147,7 @@ class LogWriter(Wakeup):
 
     @property
     def entries(self) -> int:
-        """How many are not done."""
+        """The number of entries that are not done yet."""
         return len(self._entries)
 
     @property
@@ -154,11 +157,11 @@ class LogWriter(Wakeup):
 
     @property
     def log_id(self) -> str:
-        """What the log's topic of batches was given when it was made: another log has another."""
+        """The id of the batch topic. It changes if the log is recreated."""
         return self._topic_id
 
     def put(self, entry: Entry) -> None:
-        """Append it as soon as that is possible, after all that were put before."""
+        """Queue an entry, to be appended after all entries that were queued before it."""
         if isinstance(entry, Batch) and not entry.epoch:
             self._numbers.number(entry, self._clock.time_us())
         self._last_number += 1
@@ -169,7 +172,7 @@ class LogWriter(Wakeup):
     # Connecting
 
     def tick(self, now_s: float) -> None:
-        """Connect where that is due. StopError where a person has to act."""
+        """Connect if a retry is due. Raise StopError if an operator has to intervene."""
         if self.ready:
             self._tell_waiting(now_s)
         elif now_s >= self._retry_at_s:
@@ -197,11 +200,13 @@ class LogWriter(Wakeup):
         _log.info("connected to the log at %s", self._settings.bootstrap_servers)
 
     def _check_log(self, client: Client) -> None:
-        """Records that the log acknowledged must still be there, or the dedup state knows nothing of our epochs."""
+        """Start new sessions if the log has lost acknowledged records, because deduplication no longer knows the old
+        ones.
+        """
         topic_id = client.topic_id(LOG_BATCHES)
-        lost = [p for p, end in self._ends.items() if client.offsets(LOG_BATCHES, p)[1] < end]
+        lost = [partition for partition, end in self._ends.items() if client.offsets(LOG_BATCHES, partition)[1] < end]
         if self._topic_id and (topic_id != self._topic_id or lost):
-            self._alarm("the log was made anew or has lost records: devices go on in new epochs")
+            self._alarm("the log was recreated or has lost records: devices continue in new epochs")
             self._ends.clear()
             self._taken_up.clear()
             batches = [entry for entry in self._entries.values() if isinstance(entry, Batch)]
@@ -209,24 +214,24 @@ class LogWriter(Wakeup):
         self._topic_id = topic_id
 
     def _failed(self, error: Exception) -> None:
-        """Nothing of this producer is trusted any more; everything not done is appended again."""
+        """Discard the producer and schedule a reconnect, after which all pending entries are appended again."""
         if self.state != "disconnected":
             _log.warning("%s", error)
         self.disconnect()
         self._retry_at_s = self._clock.monotonic_s() + self._backoff.next_s()
 
     def disconnect(self) -> None:
-        """Close the producer; what is under way counts as not appended."""
+        """Close the producer. Entries in flight count as not appended."""
         self.state = "disconnected"
         self._flying.clear()
         self._unverified.clear()
         self._verified.clear()
         self._waiting.clear()
         self._look = None
-        watch, self._watch = self._watch, None
-        if watch is not None:
-            # After the look that may be under way: a client is for one thread.
-            self._submit(watch.close)
+        watcher, self._watch = self._watch, None
+        if watcher is not None:
+            # Close it after any poll in progress, because the client is not thread-safe.
+            self._submit(watcher.close)
         producer, self._producer = self._producer, None
         if producer is not None:
             producer.close()
@@ -235,7 +240,7 @@ class LogWriter(Wakeup):
     # Appending
 
     def send(self) -> None:
-        """Append what was put, as far as so many may be under way; look at the tables where that is due."""
+        """Append queued entries up to the in-flight limit, and start a poll of the shard tables if one is due."""
         while self.ready and self._unsent and len(self._flying) < APPENDS_AT_ONCE_MAX:
             number = self._unsent[0]
             shard = self._waits_for(self._entries[number])
@@ -248,27 +253,27 @@ class LogWriter(Wakeup):
         self._begin_look()
 
     def _waits_for(self, entry: Entry) -> int | None:
-        """The shard of the entry, while its partition has not taken it up."""
+        """Return the entry's shard if it has not reached its partition yet, otherwise None."""
         if not entry.device:
             return None
         shard = shard_of(entry.device)
-        place = self._places[shard]
-        return None if place.number == 1 or (shard, place) in self._taken_up else shard
+        placement = self._places[shard]
+        return None if placement.number == 1 or (shard, placement) in self._taken_up else shard
 
     def _append(self, number: int) -> None:
         entry = self._entries[number]
         partition = self._partition(entry)
         self._flights += 1
-        flight = self._flights
+        attempt = self._flights
         value = entry.message() if isinstance(entry, Batch) else entry.value
 
         def done(offset: int, _append_time_ms: int, error: Exception | None) -> None:
-            self._answers.append(_Answer(flight, number, partition, offset, error))
+            self._answers.append(_Answer(attempt, number, partition, offset, error))
             self.wake()
 
         crash_point("mapping.append.before")
         assert self._producer is not None
-        self._flying[number] = flight
+        self._flying[number] = attempt
         try:
             self._producer.append(LOG_BATCHES, partition, entry.device.encode() or None, value, done)
         except RetryError as error:
@@ -281,48 +286,48 @@ class LogWriter(Wakeup):
         return self._places[shard_of(entry.device)].partition
 
     def settle(self) -> None:
-        """Take the log's answers: what is done, and what has to be appended again."""
+        """Process the append results and any finished poll: complete entries, or queue them again."""
         self.clear()
         while self._answers:
-            answer = self._answers.popleft()
-            if self._flying.get(answer.number) != answer.flight:
+            result = self._answers.popleft()
+            if self._flying.get(result.number) != result.flight:
                 continue
-            if answer.error is not None:
+            if result.error is not None:
                 self.failed_appends += 1
-                if isinstance(answer.error, StopError):
-                    raise answer.error
-                self._failed(answer.error)
+                if isinstance(result.error, StopError):
+                    raise result.error
+                self._failed(result.error)
                 continue
-            self._answered(answer)
+            self._answered(result)
         self._end_look()
 
-    def _answered(self, answer: _Answer) -> None:
-        if not self._unverified and answer.offset == self._verified.get(answer.partition):
-            # Next to what is known: nothing can have come between.
-            self._done(answer)
+    def _answered(self, result: _Answer) -> None:
+        if not self._unverified and result.offset == self._verified.get(result.partition):
+            # The offset directly follows a verified one, so no marker can lie between them.
+            self._done(result)
         else:
-            self._unverified.append(answer)
+            self._unverified.append(result)
 
-    def _done(self, answer: _Answer) -> None:
-        entry = self._entries[answer.number]
+    def _done(self, result: _Answer) -> None:
+        entry = self._entries[result.number]
         if isinstance(entry, Batch) and not self._numbers.durable(entry):
-            self._failed(RetryError(f"{LOG_BATCHES}/{answer.partition}: answers out of order; appending again"))
+            self._failed(RetryError(f"{LOG_BATCHES}/{result.partition}: answers out of order; appending again"))
             return
         crash_point("mapping.append.after")
-        del self._entries[answer.number], self._flying[answer.number]
+        del self._entries[result.number], self._flying[result.number]
         self.bytes -= entry.bytes
-        if answer.offset >= 0:
-            end = answer.offset + 1
-            self._ends[answer.partition] = max(self._ends.get(answer.partition, 0), end)
-            self._verified[answer.partition] = max(self._verified.get(answer.partition, 0), end)
+        if result.offset >= 0:
+            end = result.offset + 1
+            self._ends[result.partition] = max(self._ends.get(result.partition, 0), end)
+            self._verified[result.partition] = max(self._verified.get(result.partition, 0), end)
         self._on_done(entry)
 
-    # Tables, and shards that move
+    # Shard tables and moving shards
 
     def _begin_look(self) -> None:
         now_s = self._clock.monotonic_s()
-        pause_s = 0.0 if self._unverified else LOOK_WAITING_S if self._waiting else LOOK_INTERVAL_S
-        if self._watch is None or self._look is not None or now_s - self._looked_at_s < pause_s:
+        interval_s = 0.0 if self._unverified else LOOK_WAITING_S if self._waiting else LOOK_INTERVAL_S
+        if self._watch is None or self._look is not None or now_s - self._looked_at_s < interval_s:
             return
         self._looked_at_s = now_s
         self._covered = len(self._unverified)
@@ -334,55 +339,64 @@ class LogWriter(Wakeup):
     def _end_look(self) -> None:
         if self._look is None or not self._look.done():
             return
-        look, self._look = self._look, None
+        poll, self._look = self._look, None
         try:
-            found = look.result()
+            result = poll.result()
         except RetryError as error:
             self._failed(error)
             return
-        self._tables_end = found.tables_end
-        if found.tables:
-            self._follow(places(found.tables))
-        for shard, place in found.taken_up:
-            if self._places[shard] == place:
-                self._taken_up.add((shard, place))
+        self._tables_end = result.tables_end
+        if result.tables:
+            self._follow(places(result.tables))
+        for shard, placement in result.taken_up:
+            if self._places[shard] == placement:
+                self._taken_up.add((shard, placement))
                 self._again(self._waiting.pop(shard, []))
         for _ in range(min(self._covered, len(self._unverified))):
-            if not self.ready:  # an answer out of order begins everything anew
+            if not self.ready:  # an out-of-order result has disconnected the writer
                 break
             self._done(self._unverified.popleft())
 
-    def _follow(self, now: list[Place]) -> None:
-        """Go by the new tables; what of a shard that moves is not done goes to its new partition."""
-        before, self._places = self._places, now
-        moved = {shard for shard, place in enumerate(now) if place != before[shard]}
+    def _follow(self, placements: list[Place]) -> None:
+        """Switch to the new placements, and requeue the pending entries of moved shards for their new partitions."""
+        previous, self._places = self._places, placements
+        moved = {shard for shard, placement in enumerate(placements) if placement != previous[shard]}
         if not moved:
             return
         self.moves += len(moved)
-        self.sessions.follow(now)
-        self._taken_up = {(shard, place) for shard, place in self._taken_up if shard not in moved}
-        if max(place.partition for place in now) > max(place.partition for place in before):
+        self.sessions.follow(placements)
+        self._taken_up = {(shard, placement) for shard, placement in self._taken_up if shard not in moved}
+        if max(placement.partition for placement in placements) > max(placement.partition for placement in previous):
             # The producer does not know the new partitions.
             self._failed(RetryError("the log has more partitions now; connecting again"))
             return
-        theirs = [n for n, entry in self._entries.items() if entry.device and shard_of(entry.device) in moved]
-        for number in theirs:
+        affected = [
+            entry_number
+            for entry_number, entry in self._entries.items()
+            if entry.device and shard_of(entry.device) in moved
+        ]
+        for number in affected:
             self._flying.pop(number, None)
         for shard in moved:
             self._waiting.pop(shard, None)
-        left = set(theirs)
-        self._covered -= sum(1 for at, one in enumerate(self._unverified) if at < self._covered and one.number in left)
-        self._unverified = deque(one for one in self._unverified if one.number not in left)
-        self._again(theirs)
+        affected_set = set(affected)
+        self._covered -= sum(
+            1
+            for index, result in enumerate(self._unverified)
+            if index < self._covered and result.number in affected_set
+        )
+        self._unverified = deque(result for result in self._unverified if result.number not in affected_set)
+        self._again(affected)
 
     def _again(self, numbers: list[int]) -> None:
-        """Append these (again), in the order in which all were put."""
+        """Queue these entries again, keeping the original order of all entries."""
         if numbers:
             self._unsent = deque(sorted({*self._unsent, *numbers}))
 
     def _tell_waiting(self, now_s: float) -> None:
         if not self._waiting:
-            self._waiting_since_s, self._waiting_told = now_s, False
+            self._waiting_since_s = now_s
+            self._waiting_told = False
         elif not self._waiting_told and now_s - self._waiting_since_s > WAITING_ALARM_S:
             self._waiting_told = True
             shard = next(iter(self._waiting))
@@ -392,7 +406,7 @@ class LogWriter(Wakeup):
             )
 
     def close(self) -> None:
-        """Close the connections; what is under way is not done."""
+        """Close the connections. Entries in flight stay unconfirmed."""
         self.disconnect()
         self.state = "closed"
         if self._pool is not None:

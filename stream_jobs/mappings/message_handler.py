@@ -1,7 +1,9 @@
-"""What messages of one mapping become, wherever they come from; what went wrong is counted and said.
+"""Decode a mapping's messages, whether they come from MQTT or Kafka, and count and report the problems.
 
-**Delivery**: each message gives items, a dead letter, or nothing and a count.
-**Bounds**: RATE_MAX dead letters a second of all mappings together; an alarm a minute for each kind of trouble.
+Guarantees: each message yields items, a dead letter, or nothing; it is counted in every case.
+
+Limits: all mappings together store at most RATE_MAX dead letters per second. Dropped dead letters and skipped values
+each raise at most one alert per minute.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ _ALARM_INTERVAL_S = 60.0
 
 @dataclass
 class Counts:
-    """Since the start, of one mapping."""
+    """The counters of one mapping since the process started."""
 
     messages: int = 0
     rows: int = 0
@@ -31,18 +33,18 @@ class Counts:
     """Messages in which nothing is mapped."""
     dead_letters: int = 0
     dead_letters_dropped: int = 0
-    """Messages that cannot be read beyond RATE_MAX a second, of which nothing is kept."""
+    """Undecodable messages that were discarded because there were more than RATE_MAX per second."""
     values_left_out: int = 0
-    """Values that can be no readings, in messages whose other values were taken."""
+    """Invalid values that were skipped in otherwise valid messages."""
     redelivered: int = 0
-    """Messages sent again by the broker and recognised."""
+    """Messages that the broker redelivered and that were recognized as duplicates."""
     times_of_receipt: int = 0
-    """Rows whose payload has no readable time."""
+    """Rows that got the time of receipt, because their payload had no valid time."""
     last_message_at: float | None = None
 
 
 class DeadLetters:
-    """Those of all mappings."""
+    """Encodes the dead letters of all mappings under one rate limit."""
 
     def __init__(self, clock: Clock, alarm: Callable[[str], None]) -> None:
         self._clock = clock
@@ -50,22 +52,22 @@ class DeadLetters:
         self._rate = Rate()
         self._alarm_at_s = 0.0
 
-    def record(self, mapping: str, topic: str, payload: bytes, why: str, time_us: int) -> bytes | None:
-        """The log's record of a message that cannot be read; None: there are too many."""
+    def record(self, mapping: str, topic: str, payload: bytes, reason: str, time_us: int) -> bytes | None:
+        """Return the log record for an undecodable message, or None if the rate limit is exceeded."""
         now_s = self._clock.monotonic_s()
         if self._rate.take(now_s):
-            return encode_dead_letter(payload, topic=topic, reason=f"mapping {mapping}: {why}", time_us=time_us)
+            return encode_dead_letter(payload, topic=topic, reason=f"mapping {mapping}: {reason}", time_us=time_us)
         if now_s >= self._alarm_at_s:
             self._alarm_at_s = now_s + _ALARM_INTERVAL_S
             self._alarm(
-                f"more than {RATE_MAX} messages a second cannot be read, the rest is counted and dropped; the last "
-                f"came on {quoted(topic)}: {why}"
+                f"more than {RATE_MAX} messages a second cannot be read; the rest are counted and dropped; the last "
+                f"arrived on {quoted(topic)}: {reason}"
             )
         return None
 
 
 class Intake:
-    """Of one mapping."""
+    """Decodes and counts the messages of one mapping."""
 
     def __init__(
         self,
@@ -74,31 +76,31 @@ class Intake:
         clock: Clock,
         alarm: Callable[[str], None],
         dead_letters: DeadLetters,
-        heard: Callable[[dict[str, int]], None],
+        on_devices_seen: Callable[[dict[str, int]], None],
     ) -> None:
-        """`heard` is told the devices that messages had something of, with their rows."""
+        """`on_devices_seen` is called with the number of new rows for each device that has sent data."""
         self.mapping = mapping
         self.counts = Counts()
         self._decoder = Decoder(mapping, payload_bytes_max)
         self._clock = clock
         self._alarm = alarm
         self._dead_letters = dead_letters
-        self._heard = heard
+        self._heard = on_devices_seen
         self._untold: dict[str, int] = {}
         self._told_messages = 0
         self._left_out_alarm_at_s = 0.0
 
     def take(self, topic: str, payload: bytes, received_us: int) -> tuple[list[Item], bytes | None]:
-        """The items of a message, and the record that the log gets of it as a dead letter. `tell` after some."""
+        """Return the message's items and, if it is undecodable, its dead letter. Call `report_activity()` regularly."""
         counts = self.counts
         counts.messages += 1
         try:
             items = self._decoder.decode(topic, payload, received_us)
         except DecodeError as error:
-            letter = self._dead_letters.record(self.mapping.name, topic, payload, str(error), received_us)
-            counts.dead_letters += letter is not None
-            counts.dead_letters_dropped += letter is None
-            return [], letter
+            dead_letter = self._dead_letters.record(self.mapping.name, topic, payload, str(error), received_us)
+            counts.dead_letters += dead_letter is not None
+            counts.dead_letters_dropped += dead_letter is None
+            return [], dead_letter
         if not items:
             counts.ignored += 1
         for item in items:
@@ -120,21 +122,24 @@ class Intake:
         received_us: Sequence[int],
         add: Callable[[Alike], bool],
     ) -> bool:
-        """Whether these messages were alike, and `add` has taken them at once; else each is left to `take`."""
-        alike = self._decoder.decode_alike(topics, payloads, received_us)
-        if alike is None or not add(alike):
+        """Decode messages with the same layout at once and pass them to `add`.
+
+        Return False if their layouts differ or `add` declines them. The caller must then call `handle()` for each.
+        """
+        messages = self._decoder.decode_alike(topics, payloads, received_us)
+        if messages is None or not add(messages):
             return False
-        rows = len(alike.readings)
+        rows = len(messages.readings)
         self.counts.messages += len(topics)
         self.counts.rows += rows * len(topics)
-        self.counts.times_of_receipt += rows * alike.times_received
-        for device in alike.devices:
+        self.counts.times_of_receipt += rows * messages.times_received
+        for device in messages.devices:
             self._untold[device] = self._untold.get(device, 0) + rows
         self._say_who_met()
         return True
 
     def tell(self) -> None:
-        """Note when and from whom the messages came that were taken since the last call."""
+        """Update the time of the last message, and report the devices seen since the last call."""
         if self.counts.messages != self._told_messages:
             self._told_messages = self.counts.messages
             self.counts.last_message_at = self._clock.time_us() / 1e6
@@ -142,7 +147,7 @@ class Intake:
             self._untold = {}
 
     def _say_left_out(self, topic: str, reasons: tuple[str, ...]) -> None:
-        """Values that can be no readings: counted, and the last one said once a minute."""
+        """Count the skipped values, and raise an alert at most once a minute."""
         self.counts.values_left_out += len(reasons)
         now_s = self._clock.monotonic_s()
         if now_s >= self._left_out_alarm_at_s:
@@ -150,9 +155,9 @@ class Intake:
             self._alarm(f"mapping {self.mapping.name}: a value on {quoted(topic)} is left out: {reasons[0]}")
 
     def _say_who_met(self) -> None:
-        for device, (one, other) in self._decoder.met.items():
+        for device, (first, second) in self._decoder.met.items():
             self._alarm(
-                f"mapping {self.mapping.name}: {quoted(one)} and {quoted(other)} are both the device {device}; tell "
+                f"mapping {self.mapping.name}: {quoted(first)} and {quoted(second)} are both the device {device}; tell "
                 "them apart with the mapping's `device`"
             )
         self._decoder.met.clear()

@@ -1,7 +1,7 @@
-"""When something was measured, as third-party devices write it: ISO 8601, or seconds, ms, us or ns since 1970.
+"""Parse the timestamps of third-party devices: ISO 8601, or seconds, ms, us or ns since 1970.
 
-**Bounds**: times from 2000 to 2100; anything else (a clock that was not set yet says 1970) is no time, and the row gets
-the time of receipt.
+Only times from 2000 to 2100 are valid; an unset clock typically reports 1970. A row without a valid time gets the time
+of receipt.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _FROM_US = 946_684_800_000_000
 _UNTIL_US = 4_102_444_800_000_000
 _TEXT_CHARACTERS_MAX = 64
 _CLOCK_AHEAD_US = 300_000_000
-"""A device's clock may be so much ahead of ours."""
+"""How far a device's clock may be ahead of the server's."""
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 _MICROSECOND = dt.timedelta(microseconds=1)
 
@@ -40,34 +40,37 @@ def _of_text(text: str, timezone: str, received_us: int) -> int | None:
     if len(text) > _TEXT_CHARACTERS_MAX:
         return None
     try:
-        found = dt.datetime.fromisoformat(text)
+        parsed_time = dt.datetime.fromisoformat(text)
     except ValueError:
         try:
             return _of_number(float(text))
         except ValueError:
             return None
     try:
-        if found.tzinfo is not None:
-            return (found - _EPOCH) // _MICROSECOND
-        found = found.replace(tzinfo=_zone(timezone))
-        first = (found - _EPOCH) // _MICROSECOND
-        second = (found.replace(fold=1) - _EPOCH) // _MICROSECOND
+        if parsed_time.tzinfo is not None:
+            return (parsed_time - _EPOCH) // _MICROSECOND
+        parsed_time = parsed_time.replace(tzinfo=_zone(timezone))
+        first = (parsed_time - _EPOCH) // _MICROSECOND
+        second = (parsed_time.replace(fold=1) - _EPOCH) // _MICROSECOND
     except OverflowError:
         return None
-    # The hour that comes twice in autumn: the second one, unless the message came before that could be.
+    # When daylight saving time ends, an hour repeats. Use its second occurrence unless the message arrived before that.
     return second if first < second <= received_us + _CLOCK_AHEAD_US else first
 
 
 def time_us(value: object, timezone: str, received_us: int = 0) -> int | None:
-    """Microseconds since 1970 UTC, or None for what is no time. Text without zone is in `timezone`; of an hour that
-    clocks repeat it is the last one that had begun when the message was received."""
+    """Return the time in microseconds since 1970 UTC, or None if `value` is not a valid time.
+
+    A string without an offset is interpreted in `timezone`. In the hour that repeats when daylight saving time ends,
+    the result is the latest occurrence that had started when the message was received.
+    """
     if type(value) is int and _FROM_US <= value * 1000 < _UNTIL_US:
         return value * 1000  # most devices count milliseconds
-    found = None
+    parsed_us = None
     if isinstance(value, str):
-        # Eight digits would be read as a date without separators: a number is meant.
-        digits = value.isascii() and value.isdigit()
-        found = _of_number(float(value)) if digits else _of_text(value, timezone, received_us)
+        # Treat digits as a number. Eight of them would otherwise be parsed as a date without separators.
+        is_digits = value.isascii() and value.isdigit()
+        parsed_us = _of_number(float(value)) if is_digits else _of_text(value, timezone, received_us)
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
-        found = _of_number(value)
-    return found if found is not None and _FROM_US <= found < _UNTIL_US else None
+        parsed_us = _of_number(value)
+    return parsed_us if parsed_us is not None and _FROM_US <= parsed_us < _UNTIL_US else None

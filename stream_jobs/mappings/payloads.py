@@ -1,4 +1,4 @@
-"""A payload as JSON, read exactly, or as the plain value that it is; and its fields by their path. Pure."""
+"""Parse a payload as strict JSON or as a plain value, and look up its fields by path. No I/O."""
 
 from __future__ import annotations
 
@@ -13,25 +13,32 @@ DEPTH_MAX = 16
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
+    """Build a JSON object, and raise DecodeError if a key occurs twice."""
+    fields = dict(pairs)
+    if len(fields) != len(pairs):
         seen: set[str] = set()
         for name, _ in pairs:
             if name in seen:
                 raise DecodeError(f"field {quoted(name)} is there twice")
             seen.add(name)
-    return found
+    return fields
 
 
 _CONSTANTS = {"NaN": None, "Infinity": "Infinity", "-Infinity": "-Infinity"}
-"""What Python's and JavaScript's writers add to JSON; as text, infinity is no number that is too long."""
+"""The non-standard constants that Python and JavaScript write. Infinity stays a string, to distinguish it from an
+overflow.
+"""
 _AROUND = " \t\r\n\0\ufeff"
-"""What stands around a payload: firmware written in C may send the zero byte that ends its text."""
+"""The characters that are stripped from a payload. Firmware written in C may send its string's terminating zero byte.
+"""
 _json = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_CONSTANTS.__getitem__)
 
 
 def parsed(payload: bytes) -> Any:
-    """The payload as JSON has it; other text as it is, None for an empty payload, which clears a retained message."""
+    """Return the parsed JSON, or the text itself if it is not JSON. Raise DecodeError if the payload is malformed.
+
+    An empty payload, which clears a retained message, gives None.
+    """
     try:
         text = payload.decode().strip(_AROUND)
     except UnicodeDecodeError as error:
@@ -53,7 +60,7 @@ def parsed(payload: bytes) -> Any:
 
 
 def find(value: Any, path: str) -> Any:
-    """The field at `a.b.0`, or None."""
+    """Return the field at a dotted path such as `a.b.0`, or None."""
     while path:
         if isinstance(value, dict):
             if path in value:

@@ -1,4 +1,4 @@
-"""Ready mappings for what people have: Zigbee2MQTT, Tasmota, Shelly, Victron, LoRaWAN servers, SenML and others."""
+"""Built-in mappings for common systems: Zigbee2MQTT, Tasmota, Shelly, Victron, LoRaWAN servers, SenML and others."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["ESPHOME", "PRESETS", "Preset"]
 
 @dataclass(frozen=True, slots=True)
 class Preset:
-    """`rules(device)` makes its rules; `device` is the template that the user gave, or "" for the preset's own."""
+    """A built-in mapping. `rules(device)` builds its rules from the user's device template, or "" for the default."""
 
     help: str
     topic: str
@@ -31,7 +31,8 @@ _THERE = {"online": 1.0, "offline": 0.0, "Online": 1.0, "Offline": 0.0}
 
 def _zigbee2mqtt(device: str) -> tuple[Rule, ...]:
     return (
-        # Since version 2 {"state":"online"}, before it the bare word; `availability` is no part of the device's name.
+        # Version 2 sends {"state":"online"}, and earlier ones the bare word. `availability` is not part of the device
+        # name.
         Rule(
             topic="+/+/#/availability",
             device=Template((device or "{1:}").replace(":}", ":-1}")),
@@ -53,11 +54,11 @@ _TASMOTA_VALUES = (
     *(f"POWER{number}" for number in range(1, 9)),
     *(f"{what}_{limit}" for what in ("POWER", "VOLTAGE", "CURRENT") for limit in ("LOW", "HIGH")),
 )
-"""Topics with ON or OFF."""
+"""The last levels of the topics whose payload is ON or OFF."""
 
 
 def _tasmota(device: str) -> tuple[Rule, ...]:
-    # The level before the last is the device, whatever groups stand before it; two groups may have one of that name.
+    # The second-to-last level is the device, whatever groups precede it. Two groups may have devices of the same name.
     name, identity = Template(device or "{-2}"), None if device else Template("{1:-1}")
     return (
         Rule(topic="+/+/#/LWT", device=name, identity=identity, values=_THERE),
@@ -105,7 +106,7 @@ def _esphome(device: str) -> tuple[Rule, ...]:
 
 
 def _unpacked(topic: str, unpack: Unpack, ignore: tuple[str, ...] = ()) -> Callable[[str], tuple[Rule, ...]]:
-    """Rules for a format that needs code."""
+    """Return a rule factory for a format that is parsed by the function `unpack`."""
 
     def rules(device: str) -> tuple[Rule, ...]:
         return (
@@ -123,12 +124,12 @@ def _unpacked(topic: str, unpack: Unpack, ignore: tuple[str, ...] = ()) -> Calla
     return rules
 
 
-def _one(topic: str, device: str, *, identity: str = "", **said: Any) -> Callable[[str], tuple[Rule, ...]]:
-    """One rule; `identity` tells devices apart whose names are equal in `device`."""
+def _one(topic: str, device: str, *, identity: str = "", **rule_options: Any) -> Callable[[str], tuple[Rule, ...]]:
+    """Return a factory for one rule. `identity` distinguishes devices that get the same name from `device`."""
 
-    def rules(given: str) -> tuple[Rule, ...]:
-        whole = Template(identity) if identity and not given else None
-        return (Rule(topic=topic, device=Template(given or device), identity=whole, **said),)
+    def rules(user_device: str) -> tuple[Rule, ...]:
+        identity_template = Template(identity) if identity and not user_device else None
+        return (Rule(topic=topic, device=Template(user_device or device), identity=identity_template, **rule_options),)
 
     return rules
 

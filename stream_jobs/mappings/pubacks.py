@@ -1,11 +1,13 @@
-"""Which messages of one MQTT session may be acknowledged, in the order in which they came (MQTT 3.1.1, 4.6).
+"""Decide which messages of an MQTT session can be acknowledged, in order of arrival (MQTT 3.1.1, section 4.6).
 
-A message is acknowledged when everything that became of it is durable. When the connection breaks, the broker sends
-what was not acknowledged again, under the same packet id and marked as a duplicate: where its rows are still on their
-way (or durable since) it is recognised and not taken a second time.
+A message is acknowledged once everything derived from it is durable. After a reconnect, the broker redelivers
+unacknowledged messages with the same packet id and the duplicate flag. If the rows of such a message are still in
+flight or have become durable since, it is recognized and not processed again.
 
-**Delivery**: at least once; twice only where this process ends, or the broker forgets the session, in between.
-**Bounds**: 65,535 packet ids; the broker has its own, smaller limit.
+Guarantees: at least once. A message is processed twice only if the process exits, or the broker loses the session,
+before it is acknowledged.
+
+Limits: there are 65,535 packet ids. The broker has its own, lower limit.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ __all__ = ["Acknowledgements", "Taken"]
 
 
 class Taken(msgspec.Struct, eq=False, gc=False):
-    """One message taken: `left` counts what has to become durable before it may be acknowledged."""
+    """A received message. `left` counts the parts that must become durable before it can be acknowledged."""
 
     packet_id: int
     digest: int
@@ -28,7 +30,7 @@ class Taken(msgspec.Struct, eq=False, gc=False):
 
 
 class Acknowledgements:
-    """Of one session."""
+    """The unacknowledged messages of one MQTT session."""
 
     def __init__(self) -> None:
         self._held: dict[int, Taken] = {}
@@ -38,28 +40,28 @@ class Acknowledgements:
         return len(self._held)
 
     def connected(self, session_present: bool) -> None:
-        """A new connection: what was not acknowledged comes again, unless the broker has forgotten it."""
+        """Prepare for a new connection. If the broker kept the session, it redelivers unacknowledged messages."""
         self._order.clear()
         if not session_present:
             self._held.clear()
 
     def arrived(self, packet_id: int, qos: int, duplicate: bool, topic: str, payload: bytes) -> Taken | None:
-        """A message to take; None: it was taken before, and waits for its acknowledgement as it did."""
+        """Register an incoming message. Return None if it is a redelivery of one that has already been processed."""
         if qos == 0:
             return Taken(0, 0)
         digest = zlib.crc32(payload, zlib.crc32(topic.encode("utf-8", "surrogateescape")))
-        held = self._held.get(packet_id)
-        if duplicate and held is not None and held.digest == digest:
-            self._order.append(held)
+        previous = self._held.get(packet_id)
+        if duplicate and previous is not None and previous.digest == digest:
+            self._order.append(previous)
             return None
-        taken = self._held[packet_id] = Taken(packet_id, digest)
-        self._order.append(taken)
-        return taken
+        message = self._held[packet_id] = Taken(packet_id, digest)
+        self._order.append(message)
+        return message
 
     def ready(self) -> Iterator[int]:
-        """The packet ids to acknowledge now."""
+        """Remove and yield the packet ids that can be acknowledged now."""
         while self._order and self._order[0].left <= 0:
-            taken = self._order.popleft()
-            if self._held.get(taken.packet_id) is taken:
-                del self._held[taken.packet_id]
-            yield taken.packet_id
+            message = self._order.popleft()
+            if self._held.get(message.packet_id) is message:
+                del self._held[message.packet_id]
+            yield message.packet_id

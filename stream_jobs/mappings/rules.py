@@ -1,7 +1,7 @@
-"""What a mapping says, checked: which topics, and how a payload of each becomes rows.
+"""The validated form of a mapping: which topics it matches, and how their payloads become rows.
 
-A mapping has rules; the first whose pattern takes a topic counts, and a topic without one is passed over. A mapping
-that a user writes out has one rule; the presets have several.
+A mapping has a list of rules. The first rule that matches a topic applies, and a topic that matches none is skipped. An
+explicit mapping has one rule; a preset may have several.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ READINGS_TEXT = "readings_text"
 _KEY_BYTES_MAX = 16_384
 
 Unpack = Callable[[str, Any, int], list[Any]]
-"""(topic, payload as JSON has it, time of receipt in microseconds) -> the messages in it: formats that need code."""
+"""Splits a vendor's format into messages. It takes (topic, parsed payload, time of receipt in microseconds)."""
 
 
 @dataclass(frozen=True, slots=True)
 class ColumnRule:
-    """A column of a stream other than readings: its name, its type, and the field it comes from."""
+    """A column of a stream other than `readings`, with the path of the field that it comes from."""
 
     name: str
     type: str
@@ -35,67 +35,67 @@ class ColumnRule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """How payloads of the topics that `topic` takes become rows."""
+    """Describes how the payloads of the topics that match `topic` become rows."""
 
     topic: str
     device: Template
     time: str = ""
     timezone: str = "UTC"
     reading: Template = field(default_factory=lambda: Template("{-1}"))
-    """The name of a plain value's reading, and of what stands in the field `value`."""
+    """The name of the reading for a plain value, or for the field that `value` names."""
     value: str = ""
-    """The field that `reading` names; "" or absent from a payload: its fields have their own names."""
+    """The field whose reading is named by `reading`. If it is "" or not in the payload, fields use their own names."""
     items: str = ""
-    """The field with objects that are messages of their own; what one lacks is looked for around it."""
+    """The field that holds nested messages. A field that a nested message lacks is looked up in the outer payload."""
     unpack: Unpack | None = None
     identity: Template | None = None
-    """What tells two devices apart where `device` does not; two that meet under one name are said."""
+    """Distinguishes devices where `device` does not. Two devices that end up with the same name are reported."""
     fields: tuple[str, ...] = ()
-    """The fields that become readings; none: every number and boolean."""
+    """The fields that become readings. If empty, all fields do."""
     ignore: tuple[str, ...] = ()
-    """Fields left out, with all that is below them."""
+    """The fields to skip, including their nested fields."""
     names: Map[str, str] = field(default_factory=dict)
-    """Field -> the name of its reading, where it is another."""
+    """Maps a field to the name of its reading, if that differs."""
     values: Map[str, float] = field(default_factory=dict)
-    """Text -> the number it stands for."""
+    """Maps a string to the number that it stands for."""
     columns: tuple[ColumnRule, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mapping:
-    """One `[[mappings]]` table. `topic` is the MQTT filter that is subscribed to, or that records of Kafka pass."""
+    """One `[[mappings]]` table. `topic` is the MQTT filter to subscribe to, or the filter for Kafka records."""
 
     name: str
     topic: str
     mqtt: str = ""
-    """Its own brokers; "" for those of the process."""
+    """The mapping's own brokers, or "" to use those of the process."""
     kafka: str = ""
-    """The Kafka topic that it reads instead."""
+    """The Kafka topic to read instead of MQTT."""
     bootstrap_servers: str = ""
-    """Where that is; "" for the process's log."""
+    """The Kafka cluster that has that topic, or "" for the process's message log."""
     identity: str = ""
-    """The folder with which it connects there by TLS."""
+    """The folder with the TLS credentials for that cluster."""
     topic_in_key: bool = False
-    """The key of a record is the MQTT topic of its message."""
+    """Whether a record's key is the MQTT topic of its message."""
     stream: str = READINGS
     preset: str = ""
     ignore_topics: tuple[str, ...] = ()
     rules: tuple[Rule, ...]
     place: str = ""
-    """File and line, for people."""
+    """The file and line of the definition, for messages."""
 
     @property
     def function(self) -> str:
-        """What stands in the `function` column of its rows."""
+        """The value of the `function` column in the mapping's rows."""
         return f"mapping.{self.name}"
 
     def topic_of(self, key: bytes | None) -> str:
-        """What stands for the MQTT topic of a record of Kafka."""
+        """Return the MQTT-style topic that stands for a Kafka record with this key."""
         text = (key or b"")[:_KEY_BYTES_MAX].decode("utf-8", "backslashreplace")
         return text or self.kafka if self.topic_in_key else f"{self.kafka}/{text}" if text else self.kafka
 
     def rule_for(self, topic: str) -> Rule | None:
-        """The rule that counts for the topic, or None where it is passed over."""
+        """Return the rule that applies to the topic, or None if the topic is skipped."""
         if not matches(self.topic, topic) or any(matches(text, topic) for text in self.ignore_topics):
             return None
         return next((rule for rule in self.rules if matches(rule.topic, topic)), None)

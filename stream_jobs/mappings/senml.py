@@ -1,9 +1,10 @@
-"""SenML (RFC 8428): what a record of a sensor leaves out stands in those before it, as base name, time and unit.
+"""Parse SenML (RFC 8428), in which a record inherits the base name, time, unit and value from earlier records.
 
     [{"bn": "urn:dev:ow:10e2073a01080063:", "bt": 1276020076, "n": "voltage", "v": 120.1},
      {"n": "current", "t": -5, "v": 1.2}]
 
-A record's full name tells its device and its reading; without a name before it, the whole name does.
+The base name gives the device, and the name gives the reading. Without a base name, a name that is a device URN gives
+both.
 """
 
 from __future__ import annotations
@@ -24,16 +25,16 @@ _RELATIVE_BELOW_S = 1 << 28
 _URN = re.compile(r"urn:dev:[a-z0-9]+:", re.IGNORECASE)
 _VALUES = ("v", "vb", "vs", "vd")
 _MEANT = frozenset({*_VALUES, "s", "bn", "bt", "bu", "bv"})
-"""A record has one of these."""
+"""Every record has at least one of these keys."""
 
 
 def is_senml(value: Any) -> bool:
-    """Whether the payload is a SenML pack: an array of records, of which the first has a name or a base name."""
+    """Return True if the payload is a SenML pack: an array of records whose first has a name or a base name."""
     if not (isinstance(value, list) and value and isinstance(value[0], dict)):
         return False
     first = value[0]
     named = isinstance(first.get("bn", first.get("n")), str)
-    return named and all(isinstance(one, dict) and not one.keys().isdisjoint(_MEANT) for one in value)
+    return named and all(isinstance(record, dict) and not record.keys().isdisjoint(_MEANT) for record in value)
 
 
 def _number(record: dict[str, Any], key: str, default: float) -> float:
@@ -51,8 +52,11 @@ def _text(record: dict[str, Any], key: str, default: str) -> str:
 
 
 def senml(topic: str, value: Any, received_us: int) -> list[Any]:
-    """The records, resolved: `device` (the topic's last level where no name says it), `name`, `value`, and `time`."""
-    found = []
+    """Resolve the records into messages with `device`, `name`, `value` and `time`.
+
+    If the names do not give a device, it is the last level of the topic.
+    """
+    messages = []
     base_name, base_time, base_value, base_unit = "", 0.0, 0.0, ""
     for record in value if isinstance(value, list) else [value]:
         if not isinstance(record, dict):
@@ -68,12 +72,14 @@ def senml(topic: str, value: Any, received_us: int) -> list[Any]:
         time_us = None
         if time_s:
             time_us = round(time_s * 1e6) + (received_us if time_s < _RELATIVE_BELOW_S else 0)
-        found.append({"device": device or topic.rpartition("/")[2], "name": name, "value": measured, "time": time_us})
-    return found
+        messages.append(
+            {"device": device or topic.rpartition("/")[2], "name": name, "value": measured, "time": time_us}
+        )
+    return messages
 
 
 def _names(base: str, name: str, unit: str) -> tuple[str, str]:
-    """(device, reading) by a record's base name and name; the device is "" where none of them says it."""
+    """Return (device, reading) for a record's base name and name. The device is "" if neither contains one."""
     urn = None if base else _URN.match(name)
     if urn is not None:
         # urn:dev:ow:10e2073a01080063 or urn:dev:ow:10e2073a01080063:temperature

@@ -1,15 +1,18 @@
-"""The mapping process: takes messages of third-party devices from MQTT and appends their rows to the log.
+"""The mapping process: receive third-party messages over MQTT and append their rows to the message log.
 
-One thread does everything in a loop, with an MQTT session for each mapping and broker. A message is decoded at once;
-its rows wait `flush_interval_s` for others, are appended as a batch, and when the log has them the message is
-acknowledged.
+A single thread runs an event loop with one MQTT session per mapping and broker. Each message is decoded immediately.
+Its rows are collected for `flush_interval_s` and appended as a batch. Mappings of Kafka topics run in their own
+threads; see `kafka_source.py`.
 
-**Delivery**: at least once. A message is acknowledged to its broker when the log has its rows (acks=all). `kill -9`
-loses nothing that the broker's session holds; what was not acknowledged comes again and is written twice. A broker that
-keeps no sessions (the embedded one) loses what is published while this process is away; so does any for messages of QoS
-0. SIGTERM ends within `stop_timeout_s`: rows are flushed, acknowledged, epochs closed. **Bounds**:
-`in_flight_bytes_max` not durable yet; then backpressure on the brokers, which after PAUSE_AFTER_S are left until there
-is room. MESSAGES_A_TURN messages between two looks at everything else. Dead letters as the bridge's.
+Guarantees: at least once. A message is acknowledged to its broker once the log has its rows (acks=all). `kill -9` loses
+nothing that the broker's session holds: unacknowledged messages are redelivered and may be written twice. Messages
+published while this process is down are lost if the broker keeps no sessions (the embedded one does not), or if they
+have QoS 0. After SIGTERM the process flushes and acknowledges its rows, closes its producer sessions, and exits within
+`stop_timeout_s`.
+
+Limits: at most `in_flight_bytes_max` are not yet durable. Beyond that the brokers get backpressure, and after
+PAUSE_AFTER_S the process disconnects until it has capacity again. One iteration reads at most MESSAGES_PER_ITERATION
+messages per session. Dead letters are rate-limited as in the bridge.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from edgewater.protocol.mqtt_url import broker_urls
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.crash_points import crash_point
 from edgewater.system.status_file import StatusFile
+from edgewater.text.plurals import count_of
 from stream_jobs.mqtt_client.persistent_session import Arrival, PersistentConnection
 from stream_jobs.presence.files import DeviceFiles
 from stream_jobs.presence.tracker import Devices
@@ -47,53 +51,60 @@ MESSAGES_A_TURN = 512
 PAUSE_AFTER_S = 20.0
 ALARMS_MAX = 20
 BURST_MESSAGES = 10
-"""So many messages waiting, and none coming for QUIET_S: the broker's limit of unacknowledged messages is reached."""
+"""Flush early if this many messages are unacknowledged and none arrives for QUIET_S.
+
+The broker has then probably reached its limit of unacknowledged messages.
+"""
 QUIET_S = 0.01
 _FLOOD_MESSAGES = 200
 _GATHER_S = 0.004
-"""With so many messages waiting, the next are left to gather: waking for each costs us and the broker more than it."""
+"""The delay before each read while at least _FLOOD_MESSAGES messages are unacknowledged.
+
+It lets messages accumulate, because waking up for each one costs this process and the broker more than the message
+does.
+"""
 _STATUS_INTERVAL_S = 0.5
 _DEVICES_INTERVAL_S = 2.0
 _TICK_INTERVAL_S = 0.1
 
 
 class _Session:
-    """One mapping at one broker."""
+    """The MQTT session of one mapping at one broker."""
 
     def __init__(
         self,
-        intake: Intake,
+        handler: Intake,
         url: str,
         settings: MappingSettings,
-        take: Callable[[_Session, Arrival], bool],
+        on_message: Callable[[_Session, Arrival], bool],
     ) -> None:
-        self.intake = intake
-        self.mapping = mapping = intake.mapping
-        self.counts = intake.counts
+        self.intake = handler
+        self.mapping = mapping = handler.mapping
+        self.counts = handler.counts
         self.acknowledgements = Acknowledgements()
         self.refused = False
         self.connection = PersistentConnection(
             url,
             f"edgewater-mapping-{mapping.name}",
             [mapping.topic],
-            lambda arrival: take(self, arrival),
+            lambda message: on_message(self, message),
             self.acknowledgements.connected,
             version=settings.mqtt_version,
             identity=settings.identity,
         )
 
     def acknowledge(self) -> None:
-        """Acknowledge what is done, in order."""
+        """Acknowledge the messages whose rows are durable, in order of arrival."""
         if not self.connection.connected:
             return
-        ready = list(self.acknowledgements.ready())
-        if ready:
-            self.connection.acknowledge(ready)
+        packet_ids = list(self.acknowledgements.ready())
+        if packet_ids:
+            self.connection.acknowledge(packet_ids)
             crash_point("mapping.puback.after")
 
 
 class MappingService:
-    """`run` until `stop`."""
+    """The mapping process's event loop. `run()` blocks until `stop()` is called."""
 
     def __init__(
         self,
@@ -103,27 +114,28 @@ class MappingService:
         *,
         log_writer: Callable[..., LogWriter] = LogWriter,
     ) -> None:
-        """Nothing is connected yet; SettingsError for settings that cannot be."""
+        """Set up the service without connecting. Raise SettingsError if the settings are invalid."""
         self._settings = settings
         self._clock = clock or SystemClock()
         self._alarms: deque[dict[str, Any]] = deque(maxlen=ALARMS_MAX)
         self._alarm_count = 0
-        letters = DeadLetters(self._clock, self._alarm)
+        dead_letters = DeadLetters(self._clock, self._alarm)
         self._devices = Devices(settings.devices_max)
         self._devices_lock = threading.Lock()
-        intakes = [
-            Intake(one, settings.payload_bytes_max, self._clock, self._alarm, letters, self._heard) for one in mappings
+        handlers = [
+            Intake(mapping, settings.payload_bytes_max, self._clock, self._alarm, dead_letters, self._heard)
+            for mapping in mappings
         ]
         self._mappings = [
             [
-                _Session(intake, url, settings, self._receive)
-                for url in broker_urls(intake.mapping.mqtt or settings.mqtt)
+                _Session(handler, url, settings, self._receive)
+                for url in broker_urls(handler.mapping.mqtt or settings.mqtt)
             ]
-            for intake in intakes
-            if not intake.mapping.kafka
+            for handler in handlers
+            if not handler.mapping.kafka
         ]
         self._topics = [
-            KafkaMapping(intake, settings, self._clock, self._alarm) for intake in intakes if intake.mapping.kafka
+            KafkaMapping(handler, settings, self._clock, self._alarm) for handler in handlers if handler.mapping.kafka
         ]
         self._sessions = [session for sessions in self._mappings for session in sessions]
         self._numbers = Numbers(settings.devices_max, lambda: secrets.randbits(32))
@@ -139,44 +151,47 @@ class MappingService:
         self._arrived_at_s = self._room_at_s = self._clock.monotonic_s()
 
     def stop(self) -> None:
-        """End soon; may be called from a signal handler."""
+        """Ask the loop to stop. Safe to call from a signal handler."""
         self._stopping = True
         self._log_writer.wake()
 
     def run(self) -> None:
-        """Work until `stop`, then end cleanly. Raises StopError where a person has to act."""
+        """Run until `stop()` is called, then shut down cleanly. Raise StopError if an operator has to intervene."""
         try:
-            for topic in self._topics:
-                topic.start()
+            for kafka_mapping in self._topics:
+                kafka_mapping.start()
             while not self._stopping:
                 self._turn()
             self._end()
         finally:
-            for topic in self._topics:
-                topic.stop()
+            for kafka_mapping in self._topics:
+                kafka_mapping.stop()
             for session in self._sessions:
                 session.connection.close()
-            for topic in self._topics:
-                topic.close()
+            for kafka_mapping in self._topics:
+                kafka_mapping.close()
             self._write_status("stopped")
             self._log_writer.close()
 
     @property
     def _log_writers(self) -> list[LogWriter]:
-        """One for all that comes over MQTT, and one for each topic of Kafka."""
-        return [*([self._log_writer] if self._sessions else []), *(topic.log_writer for topic in self._topics)]
+        """One writer for all MQTT mappings together, and one for each Kafka mapping."""
+        return [
+            *([self._log_writer] if self._sessions else []),
+            *(kafka_mapping.log_writer for kafka_mapping in self._topics),
+        ]
 
     @property
     def _room(self) -> bool:
         return self._collector.bytes + self._log_writer.bytes < self._settings.in_flight_bytes_max
 
-    # One turn of the loop
+    # One iteration of the loop
 
     def _turn(self) -> None:
         now_s = self._clock.monotonic_s()
-        for topic in self._topics:
-            if topic.failure is not None:
-                raise topic.failure
+        for kafka_mapping in self._topics:
+            if kafka_mapping.failure is not None:
+                raise kafka_mapping.failure
         if now_s >= self._tick_at_s:
             self._tick_at_s = now_s + _TICK_INTERVAL_S
             if self._sessions:
@@ -187,7 +202,8 @@ class MappingService:
         self._work()
         now_s = self._clock.monotonic_s()
         if now_s >= self._status_at_s or self._is_ready() != self._ready:
-            self._status_at_s, self._ready = now_s + _STATUS_INTERVAL_S, self._is_ready()
+            self._status_at_s = now_s + _STATUS_INTERVAL_S
+            self._ready = self._is_ready()
             self._write_status("running")
         if now_s >= self._devices_at_s:
             self._devices_at_s = now_s + _DEVICES_INTERVAL_S
@@ -221,14 +237,15 @@ class MappingService:
             session.refused = session.connection.subscription_refused
 
     def _wait(self, now_s: float) -> None:
-        """Wait for something to do, at most until the next thing is due, and exchange bytes with the broker."""
+        """Wait for I/O or for the next timer, then read from and write to the brokers."""
         due_s = min([self._tick_at_s, *([] if self._flush_at_s is None else [self._flush_due_s()])])
         poll = select.poll()
         poll.register(self._log_writer.fileno(), select.POLLIN)
-        connections, room = [session.connection for session in self._sessions], self._room
+        connections = [session.connection for session in self._sessions]
+        has_capacity = self._room
         for connection in connections:
-            connection.register(poll, reading=room)
-        unread = room and any(connection.unread for connection in connections)
+            connection.register(poll, reading=has_capacity)
+        unread = has_capacity and any(connection.unread for connection in connections)
         if not unread and any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in self._sessions):
             time.sleep(_GATHER_S)
             now_s += _GATHER_S
@@ -238,27 +255,27 @@ class MappingService:
 
     # Messages
 
-    def _receive(self, session: _Session, arrival: Arrival) -> bool:
+    def _receive(self, session: _Session, message: Arrival) -> bool:
         self._arrived_at_s = self._clock.monotonic_s()
-        taken = session.acknowledgements.arrived(
-            arrival.packet_id, arrival.qos, arrival.duplicate, arrival.topic, arrival.payload
+        pending = session.acknowledgements.arrived(
+            message.packet_id, message.qos, message.duplicate, message.topic, message.payload
         )
-        if taken is None:
+        if pending is None:
             session.counts.redelivered += 1
             return self._room
-        items, letter = session.intake.take(arrival.topic, arrival.payload, self._clock.time_us())
-        if letter is not None:
-            taken.left += 1
-            self._log_writer.put(Letter("", arrival.topic, letter, taken))
+        items, dead_letter = session.intake.take(message.topic, message.payload, self._clock.time_us())
+        if dead_letter is not None:
+            pending.left += 1
+            self._log_writer.put(Letter("", message.topic, dead_letter, pending))
         for item in items:
-            self._collector.add(session.mapping, item, taken)
-        taken.left -= 1
+            self._collector.add(session.mapping, item, pending)
+        pending.left -= 1
         if items and self._flush_at_s is None:
             self._flush_at_s = self._arrived_at_s + self._settings.flush_interval_s
         return self._room
 
     def _heard(self, devices: dict[str, int]) -> None:
-        """Called by the threads of Kafka's topics, too."""
+        """Update the presence tracker. The threads of Kafka mappings call this too."""
         time_us = self._clock.time_us()
         with self._devices_lock:
             for device, rows in devices.items():
@@ -266,8 +283,12 @@ class MappingService:
 
     def _flush_due_s(self) -> float:
         assert self._flush_at_s is not None
-        waiting = max(len(session.acknowledgements) for session in self._sessions)
-        return min(self._flush_at_s, self._arrived_at_s + QUIET_S) if waiting >= BURST_MESSAGES else self._flush_at_s
+        unacknowledged = max(len(session.acknowledgements) for session in self._sessions)
+        return (
+            min(self._flush_at_s, self._arrived_at_s + QUIET_S)
+            if unacknowledged >= BURST_MESSAGES
+            else self._flush_at_s
+        )
 
     def _flush_if_due(self, now_s: float) -> None:
         if self._flush_at_s is not None and now_s >= self._flush_due_s():
@@ -279,33 +300,33 @@ class MappingService:
             self._log_writer.put(batch)
 
     def _done(self, entry: Entry) -> None:
-        """The log has it."""
+        """Count an entry that is now durable, and release the messages that were waiting for it."""
         if isinstance(entry, Batch):
             self._durable_batches += 1
             self._durable_rows += entry.rows
-            for taken in entry.taken:
-                taken.left -= 1
+            for message in entry.taken:
+                message.left -= 1
         elif entry.taken is not None:
             entry.taken.left -= 1
 
-    # The end, and what others see
+    # Shutdown and status
 
     def _end(self) -> None:
-        """Take no more, wait for what is under way, acknowledge it, close the epochs."""
-        until_s = time.monotonic() + self._settings.stop_timeout_s
-        for topic in self._topics:
-            topic.stop()
+        """Flush the rows, wait until they are durable, acknowledge their messages, and close the producer sessions."""
+        deadline_s = time.monotonic() + self._settings.stop_timeout_s
+        for kafka_mapping in self._topics:
+            kafka_mapping.stop()
         self._flush()
-        self._drain(until_s)
+        self._drain(deadline_s)
         for device, value in self._numbers.closed(everything=True):
             self._log_writer.put(Letter(device, "", value, None))
-        self._drain(until_s)
-        _log.info("ended with %d appends under way", self._log_writer.entries)
+        self._drain(deadline_s)
+        _log.info("stopped with %s in flight", count_of(self._log_writer.entries, "append"))
 
-    def _drain(self, until_s: float) -> None:
+    def _drain(self, deadline_s: float) -> None:
         self._work()
-        while self._log_writer.entries and self._log_writer.ready and time.monotonic() < until_s:
-            select.select([self._log_writer.fileno()], [], [], min(0.1, max(0.0, until_s - time.monotonic())))
+        while self._log_writer.entries and self._log_writer.ready and time.monotonic() < deadline_s:
+            select.select([self._log_writer.fileno()], [], [], min(0.1, max(0.0, deadline_s - time.monotonic())))
             self._work()
         for session in self._sessions:
             session.connection.write()
@@ -316,34 +337,34 @@ class MappingService:
         self._alarms.append({"at": self._clock.time_us() / 1e6, "text": text})
 
     def _is_ready(self) -> bool:
-        """Whether each mapping hears at least one broker or its Kafka, and the log takes what it hears."""
+        """Return True if the log is connected and every mapping is connected to a broker or to its Kafka."""
         return (
             all(writer.ready for writer in self._log_writers)
             and all(any(session.connection.connected for session in sessions) for sessions in self._mappings)
-            and all(topic.ready for topic in self._topics)
+            and all(kafka_mapping.ready for kafka_mapping in self._topics)
         )
 
     def _write_status(self, state: str) -> None:
-        topics = self._topics
-        counts = [*(sessions[0].counts for sessions in self._mappings), *(topic.counts for topic in topics)]
+        kafka_mappings = self._topics
+        counts = [*(sessions[0].counts for sessions in self._mappings), *(source.counts for source in kafka_mappings)]
         writers = self._log_writers
         states = {session.connection.state for session in self._sessions}
         self._status.write(
             state=state,
             ready=self._is_ready(),
             mqtt=states.pop() if len(states) == 1 else "partly connected" if states else "not used",
-            waiting_for=", ".join(topic.waiting_for for topic in topics if topic.waiting_for),
+            waiting_for=", ".join(source.waiting_for for source in kafka_mappings if source.waiting_for),
             mqtt_connects=sum(session.connection.connects for session in self._sessions),
             log=_together([writer.state for writer in writers]),
             in_flight_bytes=self._collector.bytes + sum(writer.bytes for writer in writers),
             in_flight_records=sum(writer.entries for writer in writers),
             devices=len(self._devices),
-            received=sum(one.messages for one in counts),
-            rows=sum(one.rows for one in counts),
-            durable_batches=self._durable_batches + sum(topic.durable_batches for topic in topics),
-            durable_rows=self._durable_rows + sum(topic.durable_rows for topic in topics),
-            dead_letters=sum(one.dead_letters for one in counts),
-            dead_letters_dropped=sum(one.dead_letters_dropped for one in counts),
+            received=sum(counters.messages for counters in counts),
+            rows=sum(counters.rows for counters in counts),
+            durable_batches=self._durable_batches + sum(source.durable_batches for source in kafka_mappings),
+            durable_rows=self._durable_rows + sum(source.durable_rows for source in kafka_mappings),
+            dead_letters=sum(counters.dead_letters for counters in counts),
+            dead_letters_dropped=sum(counters.dead_letters_dropped for counters in counts),
             moves=sum(writer.moves for writer in writers),
             brokers=self._brokers(),
             failed_appends=sum(writer.failed_appends for writer in writers),
@@ -357,13 +378,13 @@ class MappingService:
                 }
                 for sessions in self._mappings
             ]
-            + [topic.status() for topic in topics],
+            + [source.status() for source in kafka_mappings],
             alarm_count=self._alarm_count,
             alarms=list(self._alarms),
         )
 
     def _brokers(self) -> list[dict[str, Any]]:
-        """Each broker with the state of all mappings' sessions there."""
+        """Return a status entry for each broker, combining the sessions of all mappings there."""
         brokers: dict[str, list[_Session]] = {}
         for session in self._sessions:
             brokers.setdefault(session.connection.name, []).append(session)

@@ -1,10 +1,10 @@
-"""Under which names the mapping appends: one producer session for each partition, whatever number of devices there is.
+"""Choose the producer names under which a mapping appends: one per partition, however many devices there are. No I/O.
 
-Rows of many small devices then share a batch, whose cost is the same for one row and for thousands. A device's rows go
-to the partition that has its shard, as those of a device with an agent do; the session's own name must belong there,
-too. Pure.
+The rows of many small devices can then share a batch, which costs the same for one row as for thousands. A device's
+rows go to the partition that owns its shard, just as for a device with an agent. So the producer name must hash to a
+shard in the same partition.
 
-**Bounds**: a name for each partition, and the answer for DEVICES_REMEMBERED devices.
+Limits: one name per partition, and a cache for DEVICE_CACHE_SIZE devices.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ DEVICES_REMEMBERED = 200_000
 
 
 class Sessions:
-    """Those of one mapping process; `name` is the process's."""
+    """The producer names of the mapping process called `name`."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -30,20 +30,20 @@ class Sessions:
         self._by_partition: dict[int, str] = {}
         self._by_device: dict[str, str] = {}
 
-    def follow(self, places: Sequence[Place]) -> None:
-        """Shards are there from now on: a partition whose session has moved away gets a new one."""
-        self._places = places
+    def follow(self, placements: Sequence[Place]) -> None:
+        """Use these shard placements from now on. A partition gets a new name if the shard of its old one has moved."""
+        self._places = placements
         self._by_device.clear()
         self._by_partition.clear()
 
     def of(self, device: str) -> str:
-        """The session that carries the device's rows."""
-        found = self._by_device.get(device)
-        if found is None:
+        """Return the producer name that carries the device's rows."""
+        name = self._by_device.get(device)
+        if name is None:
             if len(self._by_device) >= DEVICES_REMEMBERED:
                 self._by_device.clear()
-            found = self._by_device[device] = self._session(device)
-        return found
+            name = self._by_device[device] = self._session(device)
+        return name
 
     def _session(self, device: str) -> str:
         if not self._places:
@@ -54,12 +54,14 @@ class Sessions:
         return self._by_partition[partition]
 
     def _new(self, partition: int) -> str:
-        """The first name whose shard is in the partition; one that has been there since the first table is not waited
-        for."""
-        first = any(place == Place(partition, 1) for place in self._places)
+        """Return the first name whose shard is in the partition.
+
+        Prefer a shard that has been there since the first table, because appends need not wait for it to arrive.
+        """
+        has_original_shard = any(placement == Place(partition, 1) for placement in self._places)
         for number in itertools.count():
-            place = self._places[shard_of(self._named(number))]
-            if place.partition == partition and (place.number == 1 or not first):
+            placement = self._places[shard_of(self._named(number))]
+            if placement.partition == partition and (placement.number == 1 or not has_original_shard):
                 return self._named(number)
         raise AssertionError("a partition has shards")
 

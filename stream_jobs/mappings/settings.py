@@ -1,7 +1,6 @@
-"""Settings of the mapping process, section `[mapping]`; what is mapped is in `[[mappings]]`, see `declared.py`.
+"""Settings of the mapping process, from the section `[mapping]`. `config.py` parses the `[[mappings]]` themselves.
 
-**Bounds**: each number has its own; together they bound memory to about four times `in_flight_bytes_max` plus some 500
-bytes for each device.
+Limits: memory is bounded by about four times `in_flight_bytes_max`, plus about 500 bytes per device.
 """
 
 from __future__ import annotations
@@ -25,36 +24,48 @@ class MappingSettings:
         was=("mqtt_url",),
     )
     mqtt_version: str = setting("3.1.1", help="MQTT protocol version", choices=("3.1.1", "5"))
-    bootstrap_servers: str = setting("127.0.0.1:9092", help="the log: host:port[,host:port...]")
+    bootstrap_servers: str = setting(
+        "127.0.0.1:9092", help="address of the message log (Kafka): host:port[,host:port...]"
+    )
     identity: str = setting(
         "",
-        help="folder with key, certificate and authorities, for the log and mqtts brokers; empty: no TLS",
+        help="folder with the TLS key, certificate and CAs for the log and for mqtts brokers; empty: no TLS",
     )
     run_dir: str = setting("", help="directory for the status file; empty: none")
     name: str = setting("mapping", help="name of this process in the status file")
     partitions: int = setting(
         4,
-        help="partitions of the log when its topics are made; afterwards see `edgewater shards`",
+        help="number of partitions when the log's topics are created; change it later with `edgewater shards`",
         minimum=1,
         maximum=1000,
     )
     flush_interval_s: float = setting(0.5, help="how long rows are collected into one batch", minimum=0.001, maximum=60)
-    batch_rows_max: int = setting(5000, help="rows after which a batch is full", minimum=1, maximum=60_000)
+    batch_rows_max: int = setting(5000, help="number of rows after which a batch is full", minimum=1, maximum=60_000)
     payload_bytes_max: int = setting(
-        64 * KIB, help="bytes of one MQTT payload; a longer one is a dead letter", minimum=1, maximum=64 * KIB
+        64 * KIB,
+        help="maximum size of an MQTT payload; a larger one becomes a dead letter",
+        minimum=1,
+        maximum=64 * KIB,
     )
     in_flight_bytes_max: int = setting(
         16 * MIB,
-        help="bytes not yet durable in the log at once; at the limit backpressure on the MQTT brokers",
+        help="maximum bytes not yet durable in the log; at the limit, backpressure is applied to the MQTT brokers",
         minimum=MIB,
         maximum=1024 * MIB,
     )
     devices_max: int = setting(
-        10_000, help="devices remembered; the epoch of the longest silent one is closed", minimum=1, maximum=1_000_000
+        10_000,
+        help="maximum number of devices tracked; the session of the least recently seen is closed",
+        minimum=1,
+        maximum=1_000_000,
     )
-    linger_s: float = setting(0.002, help="how long an append waits for company", minimum=0, maximum=0.2)
-    delivery_timeout_s: float = setting(30.0, help="time after which an append has failed", minimum=1, maximum=600)
-    log_timeout_s: float = setting(5.0, help="time within which the log must answer a request", minimum=0.1, maximum=60)
+    linger_s: float = setting(
+        0.002, help="how long the producer waits to batch appends (Kafka's linger.ms)", minimum=0, maximum=0.2
+    )
+    delivery_timeout_s: float = setting(
+        30.0, help="time after which an unacknowledged append fails", minimum=1, maximum=600
+    )
+    log_timeout_s: float = setting(5.0, help="timeout for requests to the log", minimum=0.1, maximum=60)
     stop_timeout_s: float = setting(
-        5.0, help="time for appends under way when the process is told to end", minimum=0, maximum=60
+        5.0, help="how long to wait for appends in flight at shutdown", minimum=0, maximum=60
     )

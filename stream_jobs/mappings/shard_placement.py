@@ -1,11 +1,13 @@
-"""Where a shard's records go, and since which table: what the mapping follows when shards move.
+"""Track which partition each shard's records go to, so that a mapping can follow shard moves.
 
-A table says where a shard shall be; the partition takes its records only from the IN marker of that table on. So a
-place is (partition, number of the table that brought the shard there), and it counts once the partition's dedup state
-has the shard by that number. A mover writes the table before any marker with its number: where no newer table was in
-the log after an append was answered, no OUT can have come before that append.
+A shard table says where a shard should be, but the partition accepts its records only after that table's IN marker. So
+a placement is (partition, number of the table that moved the shard there). It takes effect once the partition's
+deduplication state owns the shard under that number.
 
-**Bounds**: the dedup state of each partition that somebody waits for, dropped afterwards; every call to the log has its
+A table is always written before any marker with its number. So if the log has no newer table after an append was
+acknowledged, no OUT marker can precede that append.
+
+Limits: a partition's deduplication state is in memory only while a shard is awaited there. Every call to the log has a
 timeout.
 """
 
@@ -25,7 +27,7 @@ __all__ = ["Log", "Look", "Place", "Watch", "places"]
 
 
 class Log(Protocol):
-    """What is needed of `kafka_client.LogClient`."""
+    """The methods of `kafka_client.LogClient` that the watcher uses."""
 
     def topic_id(self, topic: str) -> str: ...
 
@@ -39,14 +41,18 @@ class Log(Protocol):
 
 
 class Place(NamedTuple):
-    """Where a shard's records go from table `number` on."""
+    """The partition that a shard's records go to, starting with shard table `number`."""
 
     partition: int
     number: int
 
 
 class Look(NamedTuple):
-    """What the log had: the end of its tables, all tables where that had grown, and the places that count by now."""
+    """The result of one poll.
+
+    `tables` has all shard tables if their topic's end offset has changed, and is otherwise empty. `arrived` has the
+    awaited (shard, placement) pairs that are now in effect.
+    """
 
     tables_end: int
     tables: list[Table]
@@ -54,59 +60,61 @@ class Look(NamedTuple):
 
 
 def places(tables: Sequence[Table]) -> list[Place]:
-    """The place of each shard by these tables, which are all that count."""
-    found = [Place(partition, 1) for partition in tables[0].partitions]
+    """Return the placement of each shard. `tables` must be all valid shard tables."""
+    placements = [Place(partition, 1) for partition in tables[0].partitions]
     for table in tables[1:]:
         for shard, partition in enumerate(table.partitions):
-            if partition != found[shard].partition:
-                found[shard] = Place(partition, table.number)
-    return found
+            if partition != placements[shard].partition:
+                placements[shard] = Place(partition, table.number)
+    return placements
 
 
 class Watch:
-    """Looks at the log, for one thread at a time."""
+    """Polls the log for new shard tables and completed moves. Use it from one thread at a time."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
         self._dedups: dict[int, PartitionDedup] = {}
 
-    def look(self, tables_end: int, wanted: Mapping[int, Place]) -> Look:
-        """`tables_end` is the end as known; `wanted`: shards whose place is waited for. RetryError as the log's."""
+    def look(self, tables_end: int, awaited: Mapping[int, Place]) -> Look:
+        """Check for tables beyond the offset `tables_end`, and for the arrival of the `awaited` shards.
+
+        Raise RetryError if the log is unavailable or has changed.
+        """
         try:
             end = self._log.offsets(LOG_TABLES, 0)[1]
-            tables = self._log.all_tables() if end != tables_end or (wanted and not self._dedups) else []
-            taken_up = self._taken_up(wanted, tables)
+            tables = self._log.all_tables() if end != tables_end or (awaited and not self._dedups) else []
+            arrived = self._taken_up(awaited, tables)
         except LogChangedError as error:
             self._dedups.clear()
             raise RetryError(f"{error}; reading it again") from None
-        return Look(end, tables if end != tables_end else [], taken_up)
+        return Look(end, tables if end != tables_end else [], arrived)
 
-    def _taken_up(self, wanted: Mapping[int, Place], tables: Sequence[Table]) -> frozenset[tuple[int, Place]]:
-        partitions = {place.partition for place in wanted.values()}
+    def _taken_up(self, awaited: Mapping[int, Place], tables: Sequence[Table]) -> frozenset[tuple[int, Place]]:
+        partitions = {placement.partition for placement in awaited.values()}
         self._dedups = {partition: dedup for partition, dedup in self._dedups.items() if partition in partitions}
         for partition in partitions:
             self._read_on(partition, tables)
         return frozenset(
-            (shard, place)
-            for shard, place in wanted.items()
-            if (dedup := self._dedups.get(place.partition)) is not None
+            (shard, placement)
+            for shard, placement in awaited.items()
+            if (dedup := self._dedups.get(placement.partition)) is not None
             and dedup.owns_shard(shard)
-            and dedup.table_number(shard) >= place.number
+            and dedup.table_number(shard) >= placement.number
         )
 
     def _read_on(self, partition: int, tables: Sequence[Table]) -> None:
         dedup = self._dedups.get(partition)
         if dedup is None:
-            first = (tables or self._log.all_tables())[0]
-            self._dedups[partition] = restore(self._log, partition, first).dedup
+            first_table = (tables or self._log.all_tables())[0]
+            self._dedups[partition] = restore(self._log, partition, first_table).dedup
             return
         for record in self._log.read(
             LOG_BATCHES, partition, dedup.next_offset, self._log.offsets(LOG_BATCHES, partition)[1]
         ):
             header, body = header_of(record.value)
-            marker = header is not None and not header.device
-            dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if marker else b"")
+            is_marker = header is not None and not header.device
+            dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if is_marker else b"")
 
     def close(self) -> None:
-        """Close the connection."""
         self._log.close()

@@ -1,10 +1,12 @@
-"""Topics of third-party devices: patterns that match them, and templates that cut names out of them.
+"""Match the topics of third-party devices against patterns, and build names from them with templates.
 
-A pattern is an MQTT filter, in which `#` may also stand before other levels and then means any number of levels:
-`#/set` is every topic that ends in `set`. A template is text with `{1}` (level 1, counted from 0), `{-1}` (the last
-level), `{1:}` or `{1:-1}` (several, joined by "-"), `{field:a.b}` (a field of the payload).
+A pattern is an MQTT filter in which `#` may also come before other levels, where it matches any number of levels. For
+example, `#/set` matches every topic that ends in `set`.
 
-**Bounds**: MQTT's 65,535 bytes of a topic; TEMPLATE_CHARACTERS_MAX.
+A template is text with placeholders: `{1}` (level 1, counted from 0), `{-1}` (the last level), `{1:}` or `{1:-1}`
+(several levels, joined by "-"), and `{field:a.b}` (a field of the payload).
+
+Limits: MQTT allows 65,535 bytes in a topic, and a template has at most TEMPLATE_CHARACTERS_MAX characters.
 """
 
 from __future__ import annotations
@@ -23,58 +25,58 @@ _PART = re.compile(r"\{([^{}]*)\}")
 _LEVELS = re.compile(r"(-?\d{1,3})?(:)?(-?\d{1,3})?\Z")
 
 Field = Callable[[str], object]
-"""Path of a field -> its value in the payload, or None."""
+"""Returns the value of the payload's field at a path, or None."""
 
 
 @lru_cache(maxsize=1024)
 def pattern(text: str) -> re.Pattern[str]:
-    """The pattern as a regular expression for whole topics; RejectError when it is none."""
+    """Compile a pattern to a regular expression for entire topics. Raise RejectError if it is invalid."""
     levels = text.split("/")
     if not text or any(("+" in level or "#" in level) and len(level) > 1 for level in levels):
         raise RejectError(f"topic {quoted(text)}: + and # stand for whole levels, as in zigbee2mqtt/+ or tele/#")
     if levels.count("#") > 1:
         raise RejectError(f"topic {quoted(text)}: only one # is allowed")
-    found = ""
+    regex = ""
     for position, level in enumerate(levels):
-        last = position == len(levels) - 1
+        is_last = position == len(levels) - 1
         if level == "#":
-            # MQTT: `a/#` is `a` too; a `#` before other levels takes its own separator with it.
-            if last and position:
-                found = found.removesuffix("/") + "(?:/.*)?"
+            # In MQTT, `a/#` also matches `a`. A `#` before other levels includes its own separator.
+            if is_last and position:
+                regex = regex.removesuffix("/") + "(?:/.*)?"
             else:
-                found += ".*" if last else "(?:.*/)?"
+                regex += ".*" if is_last else "(?:.*/)?"
         else:
-            found += ("[^/]*" if level == "+" else re.escape(level)) + ("" if last else "/")
-    return re.compile(found, re.DOTALL)
+            regex += ("[^/]*" if level == "+" else re.escape(level)) + ("" if is_last else "/")
+    return re.compile(regex, re.DOTALL)
 
 
 def matches(text: str, topic: str) -> bool:
-    """Whether the pattern takes the topic; like MQTT, a wildcard in front does not take topics that begin with `$`."""
+    """Return True if pattern `text` matches the topic. As in MQTT, a leading wildcard does not match a `$` topic."""
     if topic.startswith("$") and text[:1] in ("+", "#"):
         return False
     return pattern(text).fullmatch(topic) is not None
 
 
 class Template:
-    """A name put together from levels of the topic and fields of the payload."""
+    """Builds a name from levels of the topic and fields of the payload."""
 
     def __init__(self, text: str) -> None:
-        """RejectError for text in which a `{...}` is neither levels nor a field."""
+        """Raise RejectError if a `{...}` in `text` is neither topic levels nor a field."""
         if not 1 <= len(text) <= TEMPLATE_CHARACTERS_MAX:
             raise RejectError(f"template {quoted(text)}: use 1 to {TEMPLATE_CHARACTERS_MAX} characters")
         self.text = text
         self.fields: tuple[str, ...] = ()
         self._parts: list[str | slice | int | tuple[str]] = []
-        at = 0
+        position = 0
         for match in _PART.finditer(text):
-            self._literal(text[at : match.start()])
+            self._literal(text[position : match.start()])
             self._placeholder(match.group(1))
-            at = match.end()
-        self._literal(text[at:])
+            position = match.end()
+        self._literal(text[position:])
 
     def _literal(self, text: str) -> None:
         if "{" in text or "}" in text:
-            raise RejectError(f"template {quoted(self.text)}: a brace without its partner")
+            raise RejectError(f"template {quoted(self.text)}: unmatched brace")
         if text:
             self._parts.append(text)
 
@@ -97,21 +99,21 @@ class Template:
             self._parts.append(slice(int(first) if first else None, int(last) if last else None))
 
     def fill(self, topic: str, field: Field) -> str:
-        """The name; RejectError where the topic has no such level or the payload no such field."""
-        found = ""
+        """Return the name. Raise RejectError if the topic lacks a level or the payload lacks a field that it needs."""
+        name = ""
         levels = topic.split("/")
         for part in self._parts:
             if isinstance(part, str):
-                found += part
+                name += part
             elif isinstance(part, int):
                 if not -len(levels) <= part < len(levels):
                     raise RejectError(f"topic has {len(levels)} levels; {self.text} asks for level {part}")
-                found += levels[part]
+                name += levels[part]
             elif isinstance(part, slice):
-                found += "-".join(levels[part])
+                name += "-".join(levels[part])
             else:
-                found += self._of_field(part[0], field)
-        return found
+                name += self._of_field(part[0], field)
+        return name
 
     @staticmethod
     def _of_field(path: str, field: Field) -> str:
@@ -122,7 +124,7 @@ class Template:
 
 
 def named_device(text: str) -> str:
-    """`text` as the name of a device; RejectError when it is empty."""
+    """Convert `text` to a valid device name. Raise RejectError if it is empty."""
     if not text:
         raise RejectError("the device's name is empty; see the mapping's `device`")
     return device_name(text)

@@ -175,4 +175,4 @@ def test_learn_reads_what_was_recorded(tmp_path: Path, capsys: pytest.CaptureFix
     assert "exists; give --output a new file" in capsys.readouterr().err
     recorded.write_text("{}\n")
     assert main(["mapping", "learn", "--from", str(recorded)]) == 1
-    assert "heard.txt:1: this is no object" in capsys.readouterr().err
+    assert "heard.txt:1: expected an object" in capsys.readouterr().err
