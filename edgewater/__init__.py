@@ -1,4 +1,4 @@
-"""What people import:
+"""The public API of Edgewater.
 
     from edgewater import every
 
@@ -6,14 +6,15 @@
     def boiler():
         return {"temperature": 71.5, "pressure": 1.8}
 
-`every`, `on_topic`, `on_stream`, `readings` and `Message` are for functions, `Job` is for jobs, `open` reads the tables
-and `edgewater.testing` has the test kits. Each is loaded when it is first used (types are in `__init__.pyi`), so a
-device needs no library of the cloud.
+Use `every`, `on_topic`, `on_stream`, `readings` and `Message` to write functions that run on a device. Use `Job` to
+write stream jobs, `open` to query the tables, and `edgewater.testing` to test functions and jobs.
+
+Each name is imported on first use, so a device needs none of the server's libraries. The types are in `__init__.pyi`.
 """
 
 from __future__ import annotations
 
-# What `from edgewater import *` gives: neither `Job`, which a device cannot load, nor `open`, which is Python's, too.
+# `from edgewater import *` omits `Job`, which a device cannot import, and `open`, which would shadow the builtin.
 __all__ = ["Message", "every", "on_stream", "on_topic", "readings"]
 
 _MODULES = dict.fromkeys(__all__, "edge_agent.functions.api") | {
@@ -35,16 +36,16 @@ def __getattr__(name: str) -> object:
         return import_module("edgewater.testing")
     load_ours(_MODULES[name].partition(".")[0])
     try:
-        found: object = getattr(import_module(_MODULES[name]), name)
+        value: object = getattr(import_module(_MODULES[name]), name)
     except ModuleNotFoundError as error:
         if name not in _EXTRAS:
             raise
-        needed = (
+        message = (
             f"edgewater.{name} needs {error.name}, which is not installed: pip install 'edgewater[{_EXTRAS[name]}]'"
         )
-        raise ModuleNotFoundError(needed, name=error.name) from None
-    globals()[name] = found
-    return found
+        raise ModuleNotFoundError(message, name=error.name) from None
+    globals()[name] = value
+    return value
 
 
 def __dir__() -> list[str]:

@@ -1,15 +1,15 @@
-"""Errors, named after what the caller must do.
+"""Edgewater's exceptions, named after what the caller must do.
 
     EdgewaterError
-    |-- RetryError            try the same again later; nothing was changed for good
-    |-- RejectError           this input can never succeed; put it aside with its reason, go on with the next
-    |   |-- LimitError        a value is over its limit (both numbers and the next step in the message)
-    |   +-- DecodeError       these bytes are not what they should be
-    +-- StopError             this process cannot go on; a person has to act
-        |-- SettingsError     a setting has a wrong name or value
-        +-- FencedError       somebody newer has taken over what this process worked on
+    |-- RetryError            temporary: retry later; nothing was changed permanently
+    |-- RejectError           this input can never succeed: dead-letter it and continue with the next
+    |   |-- LimitError        a value exceeds its limit; the message has both numbers and the next step
+    |   +-- DecodeError       the bytes are not in the expected format
+    +-- StopError             this process cannot continue until an operator acts
+        |-- SettingsError     a setting has an invalid name or value
+        +-- FencedError       a newer process has taken over this process's work
 
-**Bounds**: messages quote at most 200 characters of a value, and never the user and password of a URL.
+Limits: a message quotes at most 200 characters of a value, and never the user name or password of a URL.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ __all__ = [
 ]
 
 _QUOTED_CHARACTERS_MAX = 200
-# Up to the last @ before the next URL: a password may hold anything, commas and slashes too. Not what help texts have.
+# Matches up to the last @ before the next URL, because a password may contain commas and slashes. The placeholder in
+# help texts is exempt.
 _CREDENTIALS = re.compile(r"://(?!\[user:password@\])(?:(?!://).)*@", re.DOTALL)
-# What stands where a port belongs and is none may be the start of a password whose @ was lost ("host:port" is ours).
+# An invalid port may be the start of a password whose @ is missing. The placeholder "host:port" is exempt.
 _NO_PORT = re.compile(r"(://[^/\s:@,\[\]'\"]+):(?!(?:[0-9]+|port)(?:[^\w]|$)|\*)[^\s'\"]+")
 
 
@@ -41,7 +42,7 @@ def _redacted(text: str) -> str:
 
 
 def redacted(url: str) -> str:
-    """One or more URLs with *** in place of user and password; for messages, logs and status files."""
+    """Replace the user names and passwords in one or more URLs with ***, for messages, logs and status files."""
     before, mark, rest = url.partition("://")
     if "@" in before:
         before = "***@" + before.rpartition("@")[2]
@@ -49,10 +50,11 @@ def redacted(url: str) -> str:
 
 
 def quoted(value: object) -> str:
-    """`repr(value)`, cut to 200 characters, with control characters escaped (repr does that) and URLs redacted."""
+    """Return `repr(value)` for use in a message: at most 200 characters, with credentials in URLs redacted."""
     try:
         text = _redacted(repr(value))
-    except ValueError:  # Python writes no number of more than 4300 digits, and TOML may hold one in hexadecimal
+    # Python refuses to format an integer of more than 4300 digits, which TOML can hold in hexadecimal.
+    except ValueError:
         text = f"({type(value).__name__} with a number of thousands of digits)"
     if len(text) <= _QUOTED_CHARACTERS_MAX:
         return text
@@ -60,19 +62,19 @@ def quoted(value: object) -> str:
 
 
 class EdgewaterError(Exception):
-    """Base of all errors that Edgewater raises on purpose; its text is meant for the person who reads it."""
+    """The base class of all errors that Edgewater raises on purpose. The message is written for the user."""
 
 
 class RetryError(EdgewaterError):
-    """Transient: the same call may succeed later."""
+    """A temporary failure. The same call may succeed later."""
 
 
 class RejectError(EdgewaterError):
-    """Permanent for this input: repeating it cannot help."""
+    """The input is invalid, so retrying cannot help."""
 
 
 class LimitError(RejectError):
-    """`value` of `name` exceeds `limit`; `next_step` says what to do about it."""
+    """The `value` of `name` exceeds `limit`. `next_step` tells the user what to do about it."""
 
     def __init__(self, name: str, value: float, limit: float, next_step: str) -> None:
         super().__init__(f"{name} of {value} exceeds its limit of {limit}; {next_step}")
@@ -82,11 +84,11 @@ class LimitError(RejectError):
 
 
 class DecodeError(RejectError):
-    """Bytes that are not what their place promises."""
+    """The bytes are not in the expected format."""
 
 
 class StopError(EdgewaterError):
-    """This process must end; the message says what a person has to do."""
+    """The process must exit. The message tells the operator what to do."""
 
 
 class SettingsError(StopError):
@@ -94,4 +96,4 @@ class SettingsError(StopError):
 
 
 class FencedError(StopError):
-    """Another process has taken over; discard the state held in memory and load it again."""
+    """Another process has taken over. Discard the in-memory state and reload it."""

@@ -1,9 +1,8 @@
-"""Our top-level packages keep working beside a person's own `lake.py` or `deploy.py`.
+"""Keep Edgewater's top-level packages importable when a user's file has the same name, such as `lake.py`.
 
-A script's folder comes first on the import path, so there `import lake.stores.paths` would find the person's
-file. Whoever
-needs another package of ours has it loaded from where this one is. A person's file is in the way only where their code
-imports it itself: then one line says to rename it.
+A script's folder comes first on the import path, so `import lake.stores.paths` would find the user's file. Code that
+needs another Edgewater package therefore loads it from the folder that holds this package. The user's file conflicts
+only if the user's own code imports it. In that case an error asks the user to rename the file.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ _ROOT = os.path.dirname(os.path.dirname(__file__))
 
 
 class NameTakenError(StopError, ImportError):
-    """A person's module has the name of a package of ours."""
+    """A user's module has the same name as one of Edgewater's packages."""
 
     def __init__(self, package: str, file: str) -> None:
         text = f"{file} has the name of a package that Edgewater needs here; rename it, for instance my_{package}.py"
@@ -28,16 +27,20 @@ class NameTakenError(StopError, ImportError):
 
 
 def load_ours(package: str) -> None:
-    """Load our top-level `package`, whatever else has its name. NameTakenError when the other one is loaded already."""
-    known = sys.modules.get(package)
-    if known is None:
+    """Import Edgewater's top-level `package`, even if another module of that name comes first on the import path.
+
+    Raises:
+        NameTakenError: The other module has already been imported.
+    """
+    loaded = sys.modules.get(package)
+    if loaded is None:
         sys.path.insert(0, _ROOT)
         try:
             import_module(package)
         finally:
             sys.path.remove(_ROOT)
-    elif os.path.dirname(os.path.dirname(known.__file__ or "")) != _ROOT:
-        raise NameTakenError(package, known.__file__ or package)
+    elif os.path.dirname(os.path.dirname(loaded.__file__ or "")) != _ROOT:
+        raise NameTakenError(package, loaded.__file__ or package)
 
 
 def no_attribute(package: str, name: str) -> Exception:
@@ -53,10 +56,10 @@ def no_attribute(package: str, name: str) -> Exception:
     file = next(filter(os.path.isfile, files), None)
     if file is None or name.startswith("__") or not name.isidentifier() or find_spec(f"{package}.{name}"):
         return AttributeError(missing)
-    taken = NameTakenError(package, file)
+    conflict = NameTakenError(package, file)
     # `from package import name` would replace an AttributeError with a message that does not mention the file. Only
     # the caller's frame tells that statement from `hasattr`.
     caller = sys._getframe(1).f_back  # noqa: SLF001 - documented, and cheaper for a device than importing inspect
     if caller is not None and caller.f_globals.get("__package__") == "importlib":
-        return taken
-    return AttributeError(f"{missing}: {taken}")
+        return conflict
+    return AttributeError(f"{missing}: {conflict}")

@@ -1,7 +1,6 @@
-"""Every fixed limit of the product in one place, with the relations that must hold between them.
+"""The fixed limits that devices and servers must agree on, and the relations between them.
 
-Units are last in each name. What a person may change is a setting (`settings.py`); what both sides of
-the network must agree on is here.
+The unit is part of each name. Limits that a user can change are settings instead (see `edgewater.settings`).
 """
 
 from __future__ import annotations
@@ -10,7 +9,9 @@ KIB = 1024
 MIB = 1024 * KIB
 
 SHARDS = 256
-"""Number of shards: fixed for the life of a deployment, since the hash of a device is taken modulo this."""
+"""The number of shards. It is fixed for the life of a deployment, because a device's shard is its hash modulo this
+number.
+"""
 RING_WEIGHT_MAX = 1000.0
 
 DEVICE_ID_CHARACTERS_MAX = 128
@@ -19,27 +20,29 @@ FUNCTION_NAME_CHARACTERS_MAX = 64
 COLUMN_NAME_CHARACTERS_MAX = 128
 FUNCTION_VERSION_BYTES = 8
 TRACE_BYTES = 24
-"""W3C trace id (16 bytes) and span id (8 bytes)."""
+"""The size of a W3C trace id (16 bytes) plus a span id (8 bytes)."""
 
 HEADER_BYTES_MAX = 512
 BATCH_BYTES_MAX = 512 * KIB
-"""A whole wire message, header included, as it is sent."""
+"""The size limit of a complete wire message as it is sent, including its header."""
 BODY_RAW_BYTES_MAX = 4 * MIB
-"""A body after decompression."""
+"""The size limit of a message body after decompression."""
 BATCH_ROWS_MAX = 65_536
 BATCH_COLUMNS_MAX = 256
 DICTIONARY_ENTRIES_MAX = 65_536
 STRING_BYTES_MAX = 64 * KIB
 TIME_US_MIN, TIME_US_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
-"""The years 1 to 9999 in microseconds since 1970 UTC: times that every reader of the tables has."""
+"""The years 1 to 9999 in microseconds since 1970 UTC. Every reader of the tables supports this range."""
 SKIP_SPAN_MAX = 65_536
-"""Seqs that one gap record can list with their row counts; a longer range is several records."""
+"""The number of seqs that one gap record can list with their row counts. A longer range needs several records."""
 
 LOG_RECORD_BYTES_MAX = 1_000_000
-"""Apache Kafka's default `max.message.bytes` is 1,048,588; stay below it with room for the record's frame."""
+"""This is below Apache Kafka's default `max.message.bytes` (1,048,588), to leave space for the record's framing."""
 CHECKPOINT_BYTES_MAX = 16 * MIB
-"""Of one partition. Each start of a device adds 20 bytes for EPOCH_FORGET_AFTER_S: 190 devices that start every ten
-minutes fill it."""
+"""The size limit of one partition's checkpoint.
+
+Each start of a device adds 20 bytes for EPOCH_FORGET_AFTER_S, so 190 devices that restart every ten minutes reach it.
+"""
 
 HELLO_EPOCHS_MAX = 64
 UNACKED_BYTES_MAX_DEFAULT = 4 * MIB
@@ -47,12 +50,17 @@ FUNCTION_FRAME_BYTES_MAX = BODY_RAW_BYTES_MAX + 64 * KIB
 
 EPOCH_FORGET_AFTER_S = 30 * 24 * 3600
 EPOCH_EARLY_S = 24 * 3600
-"""An epoch's number may tell a time so much before it was made. One that tells an earlier one may be taken for an old
-copy's, which is forgotten, and gets another number (see `renewal.py`)."""
+"""How far the timestamp in an epoch id may precede the real creation of that producer session.
+
+An epoch with an earlier timestamp could be mistaken for a forgotten epoch of an old spool copy, so the spool gives it a
+new id.
+"""
 EPOCH_IDLE_S = 3 * 24 * 3600
-"""An epoch without a new batch for so long gets none any more: where a copy of the spool has closed it, the log refuses
-its batches EPOCH_FORGET_AFTER_S later. This leaves most of that time for a device without a connection; less would cost
-the dedup state more epochs."""
+"""A producer session that has had no new batch for this long gets no further batches.
+
+If a copy of the spool has closed the session, its batches are rejected EPOCH_FORGET_AFTER_S later. This value leaves
+most of that time for a device to be offline. A lower value would add more sessions to the deduplication state.
+"""
 
 assert HEADER_BYTES_MAX > 64 + DEVICE_ID_CHARACTERS_MAX + STREAM_NAME_CHARACTERS_MAX + FUNCTION_NAME_CHARACTERS_MAX
 assert BATCH_BYTES_MAX + HEADER_BYTES_MAX < LOG_RECORD_BYTES_MAX < 1_048_588

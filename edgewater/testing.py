@@ -1,4 +1,4 @@
-"""The test kits, without any service: `FunctionKit` for functions, `JobKit` for jobs.
+"""Test kits that need no running service: `FunctionKit` tests functions and `JobKit` tests jobs.
 
     from edgewater.testing import FunctionKit
 
@@ -7,7 +7,8 @@
         kit.advance(1)
         assert kit.rows("readings")[0]["value"] == 71.5
 
-Each is loaded when it is first used: `FunctionKit` needs no library of the cloud. Types are in `testing.pyi`.
+Each kit is imported on first use, so `FunctionKit` needs none of the server's libraries. The types are in
+`testing.pyi`.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The shell around all commands: `main` finds the module that has one, and says what went wrong."""
+"""The `edgewater` command: dispatch to the subcommands, argument parsing, help and error reporting."""

@@ -1,11 +1,9 @@
-"""`edgewater completion bash|zsh|fish`: a script, made from the parsers, that completes commands, options and values.
+"""The `edgewater completion bash|zsh|fish` command, which generates a shell completion script from the parsers.
 
     eval "$(edgewater completion bash)"
 
-The script is static text: completing runs the shell's own functions only, and starts no Python.
-
-**Delivery**: as of the installed release; an upgrade needs the script anew (the line above in the shell's start file
-does that). **Bounds**: one line for each command and each option that takes a value.
+The script is static, so completing a word starts no Python process. It must be regenerated after an upgrade, which the
+line above does when it is in the shell's startup file.
 """
 
 from __future__ import annotations
@@ -24,7 +22,10 @@ __all__ = ["SHELLS", "Command", "add_completion_command", "commands", "script"]
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """What an option or argument takes: some words, or a file (with an ending), or a directory, or anything."""
+    """The values that an option or argument accepts: fixed words, a file (optionally with a suffix), or a directory.
+
+    If no field is set, any value is accepted and nothing is completed.
+    """
 
     words: tuple[str, ...] = ()
     file: bool = False
@@ -34,7 +35,7 @@ class Value:
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """One option with all its spellings; `value` is None when it takes none."""
+    """An option with all its names. `value` is None if the option takes no value."""
 
     names: tuple[str, ...]
     help: str
@@ -43,7 +44,7 @@ class Option:
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """What can follow `edgewater <path>`."""
+    """The subcommands, options and arguments that can follow `edgewater <path>`."""
 
     path: str
     subcommands: dict[str, str]
@@ -69,36 +70,36 @@ def _run(arguments: argparse.Namespace) -> int:
     return 0
 
 
-# -- from the parsers ----------------------------------------------------------------------------------------------
+# Collect the commands from the parsers
 
 
 def commands() -> list[Command]:
-    """Every command that there is, the empty path first."""
+    """Return every command and subcommand, starting with the top level, whose path is empty."""
     from .dispatch import command_parser, top_parser
     from .main import COMMANDS
 
     top = {name: text for name, (_, text) in COMMANDS.items()}
-    found = [Command("", {**top, "help": "how a command is used"}, _options(top_parser()))]
+    collected = [Command("", {**top, "help": "how a command is used"}, _options(top_parser()))]
     for name in top:
         try:
-            found += _below(name, command_parser(name))
+            collected += _below(name, command_parser(name))
         except ImportError as error:
-            # Without its extra a command has its name and nothing more.
+            # If a command's extra is not installed, only its name is completed.
             if explained(error) is None:
                 raise
-    return [*found, Command("help", top, ())]
+    return [*collected, Command("help", top, ())]
 
 
 def _below(path: str, parser: Parser) -> Iterator[Command]:
-    yield Command(path, parser.subcommand_help, _options(parser), tuple(_value(each) for each in parser.arguments))
+    yield Command(path, parser.subcommand_help, _options(parser), tuple(_value(action) for action in parser.arguments))
     for name, subcommand in parser.subcommands.items():
         yield from _below(f"{path} {name}", subcommand)
 
 
 def _options(parser: Parser) -> tuple[Option, ...]:
     return tuple(
-        Option(tuple(each.option_strings), each.help or "", None if each.nargs == 0 else _value(each))
-        for each in parser.options
+        Option(tuple(action.option_strings), action.help or "", None if action.nargs == 0 else _value(action))
+        for action in parser.options
     )
 
 
@@ -114,7 +115,7 @@ def _value(action: argparse.Action) -> Value:
     return Value(file=ending is not None, ending=(ending.group(1) or "") if ending else "")
 
 
-# -- to the shells -------------------------------------------------------------------------------------------------
+# Render the scripts
 
 
 def _quoted(text: str) -> str:
@@ -131,19 +132,19 @@ def _bash_value(value: Value, indent: str) -> str:
     return f"{indent}_edgewater_files -f" if value.file else f"{indent}:"
 
 
-def _paths(found: list[Command]) -> str:
-    return "|".join(_quoted(command.path) for command in found if command.path)
+def _paths(all_commands: list[Command]) -> str:
+    return "|".join(_quoted(command.path) for command in all_commands if command.path)
 
 
-def _bash(found: list[Command]) -> str:
+def _bash(all_commands: list[Command]) -> str:
     values, words = [], []
-    for command in found:
+    for command in all_commands:
         for option in command.options:
             if option.value is not None:
                 names = "|".join(_quoted(f"{command.path}:{name}") for name in option.names)
                 values.append(f"        {names})\n{_bash_value(option.value, ' ' * 12)}\n            return ;;")
         options = " ".join(name for option in command.options for name in option.names)
-        arguments = "\n".join(dict.fromkeys(_bash_value(each, " " * 16) for each in command.arguments))
+        arguments = "\n".join(dict.fromkeys(_bash_value(argument, " " * 16) for argument in command.arguments))
         if command.subcommands:
             arguments = f"{' ' * 16}_edgewater_words {_quoted(' '.join(command.subcommands))}"
         words.append(
@@ -151,7 +152,7 @@ def _bash(found: list[Command]) -> str:
             f"                _edgewater_words {_quoted(options)}\n            else\n{arguments or ' ' * 16 + ':'}\n"
             "            fi ;;"
         )
-    return _BASH.format(paths=_paths(found), values="\n".join(values), words="\n".join(words))
+    return _BASH.format(paths=_paths(all_commands), values="\n".join(values), words="\n".join(words))
 
 
 _BASH = """# Completion of edgewater for bash 3.2 and later, made by `edgewater completion bash`.
@@ -204,16 +205,16 @@ def _described(name: str, help: str) -> str:
     return _quoted(f"{name}:" + " ".join(help.replace("%%", "%").split()).replace(":", "\\:"))
 
 
-def _zsh(found: list[Command]) -> str:
+def _zsh(all_commands: list[Command]) -> str:
     values, words = [], []
-    for command in found:
+    for command in all_commands:
         for option in command.options:
             if option.value is not None:
                 names = "|".join(_quoted(f"{command.path}:{name}") for name in option.names)
                 values.append(f"        {names})\n{_zsh_value(option.value, ' ' * 12)}\n            return ;;")
         options = " ".join(_described(name, option.help) for option in command.options for name in option.names)
         subcommands = " ".join(_described(name, text) for name, text in command.subcommands.items())
-        arguments = "\n".join(dict.fromkeys(_zsh_value(each, " " * 16) for each in command.arguments))
+        arguments = "\n".join(dict.fromkeys(_zsh_value(argument, " " * 16) for argument in command.arguments))
         if subcommands:
             arguments = f"{' ' * 16}found=({subcommands})\n{' ' * 16}_describe command found"
         words.append(
@@ -221,7 +222,7 @@ def _zsh(found: list[Command]) -> str:
             f"                found=({options})\n                _describe option found\n            else\n"
             f"{arguments or ' ' * 16 + ':'}\n            fi ;;"
         )
-    return _ZSH.format(paths=_paths(found), values="\n".join(values), words="\n".join(words))
+    return _ZSH.format(paths=_paths(all_commands), values="\n".join(values), words="\n".join(words))
 
 
 _ZSH = """#compdef edgewater
@@ -251,19 +252,20 @@ fi
 """
 
 
-def _fish(found: list[Command]) -> str:
+def _fish(all_commands: list[Command]) -> str:
     lines = []
-    for command in found:
-        at = f"complete -c edgewater -n '__edgewater_at \"{command.path}\"'"
+    for command in all_commands:
+        prefix = f"complete -c edgewater -n '__edgewater_at \"{command.path}\"'"
         lines += [
-            f"{at} -f -a {_quoted(name)} -d {_quoted(_one_line(text))}" for name, text in command.subcommands.items()
+            f"{prefix} -f -a {_quoted(name)} -d {_quoted(_one_line(text))}"
+            for name, text in command.subcommands.items()
         ]
         for option in command.options:
-            spelled = " ".join(f"-l {n[2:]}" if n.startswith("--") else f"-s {n[1:]}" for n in option.names)
-            lines.append(f"{at} {spelled}{_fish_value(option.value, '-r')} -d {_quoted(_one_line(option.help))}")
-        lines += dict.fromkeys(f"{at}{_fish_value(each, '')}" for each in command.arguments)
+            flags = " ".join(f"-l {n[2:]}" if n.startswith("--") else f"-s {n[1:]}" for n in option.names)
+            lines.append(f"{prefix} {flags}{_fish_value(option.value, '-r')} -d {_quoted(_one_line(option.help))}")
+        lines += dict.fromkeys(f"{prefix}{_fish_value(argument, '')}" for argument in command.arguments)
     return _FISH.format(
-        paths=" ".join(_quoted(command.path) for command in found if command.path), lines="\n".join(lines)
+        paths=" ".join(_quoted(command.path) for command in all_commands if command.path), lines="\n".join(lines)
     )
 
 
@@ -310,9 +312,9 @@ complete -c edgewater -f
 """
 
 SHELLS = {"bash": _bash, "zsh": _zsh, "fish": _fish}
-"""Shell -> what writes its script."""
+"""The function that renders the script for each shell."""
 
 
 def script(shell: str) -> str:
-    """The completion script for one of SHELLS."""
+    """Return the completion script for one of SHELLS."""
     return SHELLS[shell](commands())

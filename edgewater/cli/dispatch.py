@@ -1,7 +1,7 @@
-"""Runs one command of `edgewater`: loads its module and no other, and says what went wrong.
+"""Run one `edgewater` command, importing only that command's module, and report its errors.
 
-The exit status is one of those in `edgewater help --all`. An error is one message on standard error that says what to
-do next, and with `--debug` (before or after the command) where it came from.
+`edgewater help --all` lists the exit statuses. An error is printed as one message on standard error that says what to
+do next. With `--debug`, before or after the command, the traceback is printed too.
 """
 
 from __future__ import annotations
@@ -41,21 +41,21 @@ _MEANT = {
     "agent install": "install service systemd daemon",
     "--version": "version",
 }
-"""Command -> what else it is called by people who know other programs."""
+"""For each command, the names that other programs use for it. They produce a "did you mean" hint."""
 _END = ("stop", "down", "end", "kill", "quit", "restart")
 
 
 def top_parser() -> Parser:
-    """Of what stands before the command."""
+    """Return the parser for the options that precede the command."""
     parser = Parser(prog="edgewater", add_help=False)
-    parser.add_argument("-h", "--help", action="store_true", help="what people do first")
-    parser.add_argument("--all", action="store_true", help="with --help: all commands")
+    parser.add_argument("-h", "--help", action="store_true", help="show the most common commands")
+    parser.add_argument("--all", action="store_true", help="with --help: list all commands")
     parser.add_argument("--version", action="store_true", help="print the version")
     return parser
 
 
 def version_text() -> str:
-    """Of the installed package."""
+    """Return the version of the installed package."""
     from importlib import metadata
 
     try:
@@ -72,7 +72,7 @@ def _add_commands(name: str, parser: Parser) -> None:
 
 
 def command_parser(name: str) -> Parser:
-    """The parser of a command with its subcommands; imports the command's module."""
+    """Import the module of command `name` and return the command's parser, including its subcommands."""
     parser = Parser(prog=f"edgewater {name}", description=COMMANDS[name][1])
     _add_commands(name, parser)
     return parser
@@ -80,15 +80,15 @@ def command_parser(name: str) -> Parser:
 
 def _unknown_command(name: str) -> str:
     if name.lower() in _END:
-        return f"there is no command {name!r}; Ctrl-C ends `edgewater up`, `systemctl` where it is a service"
-    near = next((command for command, words in _MEANT.items() if name.lower() in words.split()), None)
-    near = near or nearest(name, [*COMMANDS, "help"])
-    hint = f"did you mean {near}? " if near else f"there are {', '.join(COMMANDS)}; "
+        return f"there is no command {name!r}; stop `edgewater up` with Ctrl-C, or a service with `systemctl`"
+    suggestion = next((command for command, words in _MEANT.items() if name.lower() in words.split()), None)
+    suggestion = suggestion or nearest(name, [*COMMANDS, "help"])
+    hint = f"did you mean {suggestion}? " if suggestion else f"the commands are {', '.join(COMMANDS)}; "
     return f"there is no command {name[:80]!r}; {hint}`edgewater --help` shows more"
 
 
 def _configure_logging(debug: bool) -> None:
-    """For people on a terminal: time, level, text. For files and --debug: date, and who says it."""
+    """Log time, level and message on a terminal. Add the date and the logger's name otherwise, and with --debug."""
     short = sys.stderr.isatty() and not debug
     log_to_stderr(
         logging.DEBUG if debug else logging.INFO,
@@ -98,16 +98,16 @@ def _configure_logging(debug: bool) -> None:
 
 
 def run(words: list[str]) -> int:
-    """Run the command line `words`; the exit status."""
+    """Run the command line `words` and return the exit status."""
     leading = next((index for index, word in enumerate(words) if not word.startswith("-")), len(words))
-    before = top_parser().parse_args(words[:leading])
-    if before.version:
+    global_options = top_parser().parse_args(words[:leading])
+    if global_options.version:
         print(f"edgewater {version_text()}")
         return 0
     name, rest = (words[leading], words[leading + 1 :]) if leading < len(words) else ("", [])
     if not name:
-        (sys.stdout if before.help else sys.stderr).write(help_text(everything=before.all))
-        return 0 if before.help else EXIT_USAGE
+        (sys.stdout if global_options.help else sys.stderr).write(help_text(everything=global_options.all))
+        return 0 if global_options.help else EXIT_USAGE
     if name not in COMMANDS:
         _say(_unknown_command(name))
         return EXIT_USAGE
@@ -115,42 +115,44 @@ def run(words: list[str]) -> int:
     _configure_logging(debug)
     name_output()
     try:
-        chosen = command_parser(name).parse_args([*rest, "--help"] if before.help else rest)
-        chosen.debug = debug
-        status: int = chosen.run(chosen)
+        arguments = command_parser(name).parse_args([*rest, "--help"] if global_options.help else rest)
+        arguments.debug = debug
+        status: int = arguments.run(arguments)
         _flush()
     except KeyboardInterrupt:
         return _EXIT_INTERRUPTED
-    except Exception as error:  # noqa: BLE001 - whatever it is, a person gets one message, and with --debug all of it
+    except Exception as error:  # noqa: BLE001 - every error becomes one message; --debug adds the traceback
         return _failed(error, debug)
     return status
 
 
 def _flush() -> None:
-    """Now, while an error can still be told, not when the interpreter ends."""
+    """Flush standard output now, because an error at interpreter exit could no longer be reported properly."""
     if sys.stdout is not None:
         sys.stdout.flush()
 
 
 def _failed(error: Exception, debug: bool) -> int:
+    """Print the error and return the exit status."""
     if isinstance(error, OSError) and error.filename == STANDARD_OUTPUT:
         give_up_output()
         if error.errno == errno.EPIPE:
-            # Who reads our output has seen enough.
+            # The reader closed the pipe, as `head` does. That is not a failure.
             return 0
     if debug:
         sys.stderr.write(escaped_lines("".join(traceback.format_exception(error))))
-    found = explained(error)
-    if found is not None:
-        _say(found[0])
-        return found[1]
+    explanation = explained(error)
+    if explanation is not None:
+        message, status = explanation
+        _say(message)
+        return status
     hint = "the traceback is above: please report it" if debug else "run again with --debug and report it"
-    _say(f"unexpected error: {type(error).__name__}: {error}; this is a fault of Edgewater: {hint}")
+    _say(f"unexpected error: {type(error).__name__}: {error}; this is a bug in Edgewater: {hint}")
     return EXIT_FAULT
 
 
 def _say(text: str) -> None:
     with contextlib.suppress(OSError):
-        # Further lines are indented: one that came with a name cannot pass for a message of its own.
-        told = re.sub(r"\n(?!\n)", "\n  ", printable(text))
-        print(f"edgewater: {told}", file=sys.stderr, flush=True)
+        # Indent continuation lines, so that a newline in an untrusted name cannot forge a separate message.
+        indented = re.sub(r"\n(?!\n)", "\n  ", printable(text))
+        print(f"edgewater: {indented}", file=sys.stderr, flush=True)

@@ -1,7 +1,8 @@
-"""What a person is told of an error that reaches the command: one message with the place and the next step.
+"""Turn an exception that ends a command into one message with the location and the next step.
 
-**Delivery**: pure, but for the user's name in a message about rights. **Bounds**: control characters are escaped, so
-that what devices and files send cannot steer a terminal; a message has at most 20 lines of 2000 characters.
+Control characters are escaped, so that text from devices and files cannot control the terminal.
+
+Limits: a message has at most 20 lines of 2000 characters.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ __all__ = ["EXIT_FAILED", "EXIT_FAULT", "explained", "printable"]
 
 EXIT_FAILED = 1
 EXIT_FAULT = 70
-"""A fault of Edgewater itself: EX_SOFTWARE of sysexits.h."""
+"""The exit status for a bug in Edgewater: EX_SOFTWARE in sysexits.h."""
 
 _LINES_MAX = 20
 _LINE_CHARACTERS_MAX = 2000
@@ -38,30 +39,30 @@ _EXTRAS = {
     "waitress": "http",
     "cryptography": "ca",
 }
-"""Top-level module -> the extra that installs it."""
+"""The extra that installs each third-party top-level module."""
 
 _STEPS = {
-    errno.ENOSPC: "no space is left on its disk; free some, or give a directory on another disk",
-    errno.EDQUOT: "the user's quota is used up; free some space, or give a directory on another disk",
-    errno.EFBIG: "the largest file that is allowed is reached; raise the limit (ulimit -f), or give another disk",
-    errno.EROFS: "its disk can only be read; give a directory on another one",
+    errno.ENOSPC: "no space is left on its disk; free some, or use a directory on another disk",
+    errno.EDQUOT: "the user's quota is used up; free some space, or use a directory on another disk",
+    errno.EFBIG: "the file size limit is reached; raise the limit (ulimit -f), or use another disk",
+    errno.EROFS: "the file system is read-only; use a directory on another one",
     errno.ENOENT: "it does not exist; check the path",
     errno.ENOTDIR: "a part of the path is a file; check the path",
     errno.EISDIR: "it is a directory; give a file",
     errno.EEXIST: "it exists already; give another one",
     errno.ENAMETOOLONG: "the name is too long; give a shorter one",
     errno.EMFILE: "this process may open no more files; raise the limit (ulimit -n)",
-    errno.ENFILE: "this machine can open no more files; end what has them open",
+    errno.ENFILE: "this machine can open no more files; stop the processes that have many open",
     errno.EADDRINUSE: "another process listens there; end that one, or give another --port (0: any free one)",
     errno.EADDRNOTAVAIL: "this machine has no such address; give another --host",
     errno.ECONNREFUSED: "nothing listens there; start it, or check host and port",
-    errno.EIO: "the disk fails; check it",
+    errno.EIO: "input/output error; check the disk",
 }
-"""What an error of the system means, and the next step."""
+"""What each system error means, and the next step."""
 
 
 def explained(error: BaseException) -> tuple[str, int] | None:
-    """The message and the exit status for an error that is no fault of the program; None for all others."""
+    """Return the message and exit status for an expected error, or None if the error is a bug in Edgewater."""
     if isinstance(error, EdgewaterError):
         return str(error) or type(error).__name__, EXIT_FAILED
     if isinstance(error, ModuleNotFoundError):
@@ -78,7 +79,7 @@ def explained(error: BaseException) -> tuple[str, int] | None:
 
 
 def _missing_package(error: ModuleNotFoundError) -> str | None:
-    """What to install, when `error` is about a package that is not ours."""
+    """Return what to install, or None if the missing module is not a third-party package."""
     top = (error.name or "").partition(".")[0]
     if not top or top in _OURS:
         return None
@@ -87,34 +88,34 @@ def _missing_package(error: ModuleNotFoundError) -> str | None:
 
 
 def _of_the_system(error: OSError) -> str | None:
-    """None when neither the number nor a path says what it is about."""
-    step = _STEPS.get(error.errno or 0)
+    """Return a message for the error, or None if it has neither a known errno nor a path."""
+    advice = _STEPS.get(error.errno or 0)
     if error.errno in (errno.EACCES, errno.EPERM):
-        # Loaded for this message only: a device's memory is counted.
+        # Imported here to save memory on devices.
         import getpass
 
         user = str(os.getuid())
         with suppress(OSError, KeyError):
             user = getpass.getuser()
-        step = f"user {user} may not do that; check its owner and rights"
+        advice = f"user {user} may not do that; check its owner and rights"
     names = [
         os.fsdecode(name) if isinstance(name, (str, bytes, os.PathLike)) else str(name)
         for name in (error.filename, error.filename2)
         if name is not None
     ]
     reason = error.strerror or str(error)
-    if step is None and not names:
+    if advice is None and not names:
         return None
-    step = step or f"{reason}; check the path, its owner and the disk"
-    return f"{' and '.join(names)}: {step}" if names else f"{reason}: {step}"
+    advice = advice or f"{reason}; check the path, its owner and the disk"
+    return f"{' and '.join(names)}: {advice}" if names else f"{reason}: {advice}"
 
 
 def printable(text: str) -> str:
-    """`text` without control characters and passwords, and no longer than a screen."""
-    shown = []
+    """Escape control characters, redact passwords and truncate `text` to about one screen."""
+    lines = []
     for line in text.splitlines():
         safe = " ".join(redacted(word) if "://" in word else word for word in line.split(" "))
-        shown.append(escaped(safe)[:_LINE_CHARACTERS_MAX])
-    if len(shown) > _LINES_MAX:
-        shown = [*shown[:_LINES_MAX], f"... {len(shown) - _LINES_MAX} lines more"]
-    return "\n".join(shown)
+        lines.append(escaped(safe)[:_LINE_CHARACTERS_MAX])
+    if len(lines) > _LINES_MAX:
+        lines = [*lines[:_LINES_MAX], f"... {len(lines) - _LINES_MAX} lines more"]
+    return "\n".join(lines)

@@ -1,7 +1,7 @@
-"""The command `edgewater COMMAND [SUBCOMMAND] [options]`: its commands and its help.
+"""The entry point of `edgewater COMMAND [SUBCOMMAND] [options]`, with the list of commands and the top-level help.
 
-`edgewater --help` loads nothing but this module. `running.py` has the rest: it loads the module of the wanted command
-and no other, so that a device needs no cloud library.
+`edgewater --help` imports only this module. Everything else is in `dispatch.py`, which imports only the module of the
+requested command, so that a device needs none of the server's libraries.
 """
 
 from __future__ import annotations
@@ -11,80 +11,122 @@ import sys
 __all__ = ["COMMANDS", "GROUPS", "help_text", "main"]
 
 COMMANDS = {
-    "up": ("edgewater_server.cli.up:add_up_command", "run everything on this machine, with your functions and jobs"),
-    "import": ("edge_agent.cli.import_files:add_import_command", "bring in files: CSV, spreadsheets, JSON, Parquet"),
-    "query": ("lake.cli.query:add_query_options", "ask the tables in SQL"),
-    "status": ("edgewater_server.cli.status:add_status_command", "see how it runs"),
-    "devices": ("edgewater_server.cli.devices:add_devices_command", "who sent what, and when; silent ones first"),
-    "alarms": ("edgewater_server.cli.alarms:add_alarms_commands", "tell people and programs what is wrong"),
-    "console": ("edgewater_server.cli.console:add_console_command", "all of this as web pages, on this machine"),
-    "logs": ("edgewater_server.cli.logs:add_logs_command", "what all parts log, in the order of time"),
-    "doctor": ("edgewater_server.cli.doctor:add_doctor_command", "find problems, and weak protection"),
-    "backup": ("edgewater_server.cli.backup:add_backup_command", "copy all of it while it runs"),
-    "restore": ("edgewater_server.cli.backup:add_restore_command", "bring a copy back"),
-    "demo": ("edgewater_server.cli.demo:add_demo_command", "see everything at work, in a minute"),
-    "functions": ("edge_agent.cli.functions:add_commands", "write and check functions: code that measures"),
-    "agent": ("edge_agent.cli.agent:add_commands", "run functions on a device and send what they measure"),
-    "enroll": ("edgewater_server.cli.ca:add_enroll_command", "a one-time token for a new device"),
-    "ca": ("edgewater_server.cli.ca:add_ca_commands", "the authority that gives devices and services certificates"),
-    "mapping": ("stream_jobs.cli.mapping:add_commands", "take in MQTT messages of third-party devices"),
-    "gateway": ("edgewater_server.cli.gateway:add_gateway_command", "call functions on devices by HTTP"),
-    "trace": ("edgewater_server.cli.gateway:add_trace_command", "the way of a call, to its rows"),
-    "jobs": ("stream_jobs.cli.jobs:add_jobs_commands", "write, check and run jobs: tables made from rows"),
-    "lake": ("lake.cli.commands:add_commands", "the tables: columns, sizes, maintenance"),
-    "dead-letters": ("stream_jobs.cli.dead_letters:add_commands", "what could not be written, and why"),
-    "settings": ("edgewater.cli.settings:add_settings_command", "every setting, as a commented file"),
-    "completion": ("edgewater.cli.completion:add_completion_command", "completion for bash, zsh or fish"),
-    "mqtt": ("edgewater_server.cli.brokers:add_mqtt_commands", "the embedded MQTT broker"),
-    "log": ("edgewater_server.cli.log_server:add_log_commands", "the embedded log"),
-    "bridge": ("stream_jobs.cli.service_commands:add_bridge_commands", "from MQTT into the log"),
-    "worker": ("stream_jobs.cli.service_commands:add_worker_commands", "from the log into the tables"),
-    "shards": ("stream_jobs.cli.shards:add_shards_commands", "spread devices over the log's partitions"),
-    "kafka": ("edgewater_server.cli.brokers:add_kafka_commands", "Apache Kafka for a cluster"),
-    "cluster": ("edgewater_server.cli.cluster:add_cluster_commands", "how the log's cluster is, and who serves what"),
+    "up": ("edgewater_server.cli.up:add_up_command", "run all services on this machine, with your functions and jobs"),
+    "import": ("edge_agent.cli.import_files:add_import_command", "import files: CSV, spreadsheets, JSON, Parquet"),
+    "query": ("lake.cli.query:add_query_options", "query the tables with SQL"),
+    "status": (
+        "edgewater_server.cli.status:add_status_command",
+        "show whether the services are running and keeping up",
+    ),
+    "devices": (
+        "edgewater_server.cli.devices:add_devices_command",
+        "list devices and when each last sent data; edit their details",
+    ),
+    "alarms": ("edgewater_server.cli.alarms:add_alarms_commands", "list, acknowledge and test alarms on your readings"),
+    "console": (
+        "edgewater_server.cli.console:add_console_command",
+        "serve the web console without `up`; manage its users",
+    ),
+    "logs": ("edgewater_server.cli.logs:add_logs_command", "show the logs of all services, merged by time"),
+    "doctor": (
+        "edgewater_server.cli.doctor:add_doctor_command",
+        "diagnose this installation; audit it with --security",
+    ),
+    "backup": (
+        "edgewater_server.cli.backup:add_backup_command",
+        "back up the data folder, even while the services run",
+    ),
+    "restore": ("edgewater_server.cli.backup:add_restore_command", "restore a backup"),
+    "demo": ("edgewater_server.cli.demo:add_demo_command", "run a one-minute demonstration"),
+    "functions": ("edge_agent.cli.functions:add_commands", "create and check functions: code that takes readings"),
+    "agent": ("edge_agent.cli.agent:add_commands", "run or install the agent, which runs functions on a device"),
+    "enroll": ("edgewater_server.cli.ca:add_enroll_command", "create a one-time token for a new device"),
+    "ca": ("edgewater_server.cli.ca:add_ca_commands", "manage the CA, which issues device and service certificates"),
+    "mapping": ("stream_jobs.cli.mapping:add_commands", "ingest MQTT messages from third-party devices"),
+    "gateway": (
+        "edgewater_server.cli.gateway:add_gateway_command",
+        "serve the HTTP gateway for calling functions on devices",
+    ),
+    "trace": ("edgewater_server.cli.gateway:add_trace_command", "trace a gateway call to its devices and rows"),
+    "jobs": ("stream_jobs.cli.jobs:add_jobs_commands", "create, check and run stream jobs, which derive tables"),
+    "lake": ("lake.cli.commands:add_commands", "inspect and maintain the tables"),
+    "dead-letters": ("stream_jobs.cli.dead_letters:add_commands", "list and replay data that could not be written"),
+    "settings": ("edgewater.cli.settings:add_settings_command", "print all settings as a commented TOML file"),
+    "completion": (
+        "edgewater.cli.completion:add_completion_command",
+        "print a completion script for bash, zsh or fish",
+    ),
+    "mqtt": ("edgewater_server.cli.brokers:add_mqtt_commands", "run the embedded MQTT broker, or configure Mosquitto"),
+    "log": ("edgewater_server.cli.log_server:add_log_commands", "run the embedded Kafka-compatible message log"),
+    "bridge": (
+        "stream_jobs.cli.service_commands:add_bridge_commands",
+        "run a bridge, which copies batches from MQTT to the log",
+    ),
+    "worker": (
+        "stream_jobs.cli.service_commands:add_worker_commands",
+        "run a worker, which writes the log's records to the tables",
+    ),
+    "shards": ("stream_jobs.cli.shards:add_shards_commands", "balance devices across the log's partitions"),
+    "kafka": ("edgewater_server.cli.brokers:add_kafka_commands", "run Apache Kafka as the message log"),
+    "cluster": (
+        "edgewater_server.cli.cluster:add_cluster_commands",
+        "show Kafka's quorum and replicas, and who serves each shard",
+    ),
 }
-"""Command -> module:function that adds its options and subcommands, and what it is for."""
+"""For each command, the `module:function` that adds its options and subcommands, and its one-line description."""
 
 FIRST = ("up", "import", "query", "status", "devices", "doctor", "functions", "jobs", "agent", "lake")
-"""What `edgewater --help` shows: what people do first."""
+"""The commands that `edgewater --help` lists."""
 
 GROUPS = {
-    "start here": ("up", "import", "query", "status", "devices", "alarms", "console", "logs", "doctor", "demo"),
-    "copies": ("backup", "restore"),
-    "devices": ("functions", "agent", "enroll", "ca", "mapping", "gateway", "trace"),
-    "tables": ("jobs", "lake", "dead-letters"),
-    "this command": ("settings", "completion"),
-    "parts, for clusters": ("mqtt", "log", "bridge", "worker", "shards", "kafka", "cluster"),
+    "get started": ("up", "import", "query", "console", "demo"),
+    "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
+    "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
+    "process and store data": ("jobs", "lake", "backup", "restore"),
+    "configure": ("settings", "ca", "completion"),
+    "run services separately, or in a cluster": ("mqtt", "log", "bridge", "worker", "shards", "kafka", "cluster"),
 }
-"""What `edgewater help --all` shows together."""
+"""The headings of `edgewater help --all`, with their commands."""
 
 _USAGE = "usage: edgewater COMMAND [options]\n"
 _FIRST = """
 first steps:
-  edgewater functions new boiler    write boiler.py, to begin with
-  edgewater up boiler.py            run them; Ctrl-C ends
-  edgewater query "FROM readings"   in another terminal: what they measured
+  edgewater functions new boiler    create an example function, boiler.py
+  edgewater up boiler.py            run it; stop with Ctrl-C
+  edgewater query "FROM readings"   in another terminal: show its readings
 
-`edgewater help COMMAND` explains one, `edgewater help --all` lists them all.
+`edgewater help COMMAND` explains a command; `edgewater help --all` lists all.
 """
 _ALL = """
+which health check to use (start with status):
+  status           Are the services running and keeping up?
+  devices          Which devices have stopped sending?
+  alarms list      Which alarm rules have fired?
+  lake status      Up to when is each device's data complete?
+  doctor           What is wrong with this installation?
+  agent doctor     What is wrong with this device? (run it on the device)
+  lake doctor      Are the tables damaged, and can they be repaired?
+  cluster status   Are Kafka's nodes and replicas healthy?
+  shards status    Is the load spread evenly across partitions?
+  kafka status     Are the nodes started by `kafka up` running?
+
 options:
-  -h, --help   this help; with --all of all commands, after a command its own
+  -h, --help   show help; add --all to list every command
   --version    print the version
-  --debug      show where an error came from, and more of the log
+  --debug      show tracebacks and debug logging
 
 exit status:
-  0    done
-  1    it failed; the message says what to do
-  2    the command line cannot be understood
-  3    agent run: batches wait in the spool for the next start
-  70   a fault of Edgewater; please report it
-  130  ended by Ctrl-C
+  0    success
+  1    failure; the message says what to do
+  2    invalid command line
+  3    agent run: unsent batches remain in the spool for the next start
+  70   a bug in Edgewater; please report it
+  130  interrupted by Ctrl-C
 """
 
 
 def help_text(*, everything: bool = False) -> str:
-    """Of `edgewater --help`: one screen, or all there is."""
+    """Return the top-level help: one screen by default, or all commands if `everything` is true."""
     if not everything:
         return f"{_USAGE}\n{_listed(FIRST)}{_FIRST}"
     return f"{_USAGE}\n" + "\n".join(f"{title}:\n{_listed(names)}" for title, names in GROUPS.items()) + _ALL
@@ -95,7 +137,7 @@ def _listed(names: tuple[str, ...]) -> str:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the command line `argv` (None: the process's); the exit status."""
+    """Run the command line `argv` (by default, that of the process) and return the exit status."""
     words = list(sys.argv[1:] if argv is None else argv)
     if words[:1] == ["help"]:
         words = [*words[1:], "--help"]

@@ -1,7 +1,6 @@
-"""`edgewater settings`: every setting of every part, as a commented settings file or in Markdown.
+"""The `edgewater settings` command, which prints all settings as a commented TOML file or as Markdown.
 
-**Delivery**: prints what the parts declare; reads no settings file. **Bounds**: imports the modules that declare
-settings, none of which loads an outside library.
+It reads no settings file. It imports the modules that declare settings, none of which imports a third-party library.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ __all__ = ["add_settings_command", "page"]
 
 _INTRODUCTION = """# Settings
 
-Every part reads its settings from, later wins: its defaults, a section of a TOML file given with `--config FILE.toml`,
-the environment, the command line. So these are the same:
+Every service reads its settings from four sources, each of which overrides the previous one: its defaults, its section
+of the TOML file given with `--config FILE.toml`, the environment, and the command line. These three are equivalent:
 
 ```toml
 [agent]
@@ -30,20 +29,20 @@ spool_bytes_max = "1GiB"
     EDGEWATER_AGENT__DEVICE=pump-7 EDGEWATER_AGENT__SPOOL_BYTES_MAX=1GiB edgewater agent run
     edgewater agent run --device pump-7 --spool-bytes-max 1GiB
 
-One file may have the sections of all parts; each part reads its own. A name that does not exist is an error that says
-file and line and the nearest name. Numbers may carry a unit: bytes B, kB, MB, GB, TB, KiB, MiB, GiB, TiB; times ms, s,
-min, h, d. Without one a number is in the unit of the setting's name.
+One file can hold the sections of all services; each service reads its own. An unknown name is an error, reported with
+its file, its line and the closest valid name. Sizes can have a unit (B, kB, MB, GB, TB, KiB, MiB, GiB, TiB), and so can
+durations (ms, s, min, h, d). A number without a unit is in the unit that the setting's name states.
 
-`edgewater settings` prints all of them as a commented file, `edgewater settings agent` those of one section.
+`edgewater settings` prints all settings as a commented file; `edgewater settings agent` prints one section.
 """
 
 
 def add_settings_command(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `edgewater settings`."""
-    parser.description = "Print every setting with its default, as a settings file in which all is commented out."
+    parser.description = "Print every setting with its default, as a TOML file in which they are commented out."
     parser.epilog = "examples:\n  edgewater settings agent > edgewater.toml\n  edgewater settings bridge\n"
     parser.add_argument("section", nargs="?", choices=list(SECTIONS), metavar="SECTION", help=", ".join(SECTIONS))
-    parser.add_argument("--markdown", action="store_true", help="as tables in Markdown")
+    parser.add_argument("--markdown", action="store_true", help="print Markdown tables instead")
     parser.set_defaults(run=_run)
 
 
@@ -57,7 +56,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def page() -> str:
-    """All settings in Markdown: most of docs/reference/settings.md."""
+    """Return all settings as Markdown. This is most of docs/reference/settings.md."""
     parts = [_INTRODUCTION]
     for section in SECTIONS:
         cls = declaration(section)
@@ -75,9 +74,9 @@ def page() -> str:
 
 
 def _allowed(name: str, kind: Any, field: Any) -> str:
-    shown = value_name(name, kind, field).strip("{}").replace(",", ", ")
+    description = value_name(name, kind, field).strip("{}").replace(",", ", ")
     minimum, maximum = field.metadata["minimum"], field.metadata["maximum"]
-    shown = {"N": "whole number" if kind is int else "number", "DIR": "directory"}.get(shown, shown)
+    description = {"N": "whole number" if kind is int else "number", "DIR": "directory"}.get(description, description)
     low = "" if minimum is None else f" from {with_unit(name, minimum)}"
     high = "" if maximum is None else f" to {with_unit(name, maximum)}"
-    return shown.lower() + low + high
+    return description.lower() + low + high

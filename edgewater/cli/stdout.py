@@ -1,7 +1,4 @@
-"""Standard output whose errors say that they are its own: a full disk or a closed pipe is then told from any other.
-
-**Delivery**: what was written is written as before. **Bounds**: one buffer of the standard size.
-"""
+"""Label write errors on standard output, so that its closed pipe or full disk can be told from other errors."""
 
 from __future__ import annotations
 
@@ -26,7 +23,7 @@ class _Named(io.FileIO):
 
 
 def _shown(error: UnicodeError) -> tuple[str | bytes, int]:
-    """The bytes of a file's name go out as they came; a letter that the locale lacks shows its number."""
+    """Write the undecodable bytes of a file name unchanged, and escape characters that the locale cannot encode."""
     try:
         return codecs.lookup_error("surrogateescape")(error)
     except UnicodeError:
@@ -34,7 +31,10 @@ def _shown(error: UnicodeError) -> tuple[str | bytes, int]:
 
 
 def name_output() -> None:
-    """Exchange sys.stdout for one that names itself; does nothing where it is no ordinary one, as in tests."""
+    """Replace sys.stdout with a stream whose errors have STANDARD_OUTPUT as their file name.
+
+    Do nothing if sys.stdout has already been replaced, as it is in tests.
+    """
     old = sys.stdout
     if not isinstance(old, io.TextIOWrapper):
         return
@@ -44,9 +44,9 @@ def name_output() -> None:
         return
     old.flush()
     codecs.register_error("edgewater.shown", _shown)
-    named: Any = _Named(1, "w", closefd=False)
+    labelled: Any = _Named(1, "w", closefd=False)
     sys.stdout = io.TextIOWrapper(
-        named if raw is old.buffer else io.BufferedWriter(named),
+        labelled if raw is old.buffer else io.BufferedWriter(labelled),
         encoding=old.encoding,
         errors="edgewater.shown",
         line_buffering=old.line_buffering,
@@ -55,7 +55,7 @@ def name_output() -> None:
 
 
 def give_up_output() -> None:
-    """Throw away what is still in the buffer: it can go nowhere, and the interpreter would complain at its end."""
+    """Redirect standard output to /dev/null, so that flushing its buffer at interpreter exit does not fail again."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, 1)
     os.close(nowhere)

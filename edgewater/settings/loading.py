@@ -1,24 +1,23 @@
-"""Settings, declared once: a frozen dataclass whose fields carry help, bounds and unit.
+"""Declare settings as a frozen dataclass, and load them from a TOML file, the environment and the command line.
 
-From that one declaration come the loader, the environment variables, the command-line options, the
-sample file and the docs page. Later wins: default < file (TOML) < environment < command line.
-A name or section that is not declared is an error that names its place (file:line) and the nearest declared one.
+The one declaration also yields the command-line options, the sample file and the reference page. Each source overrides
+the previous one: default, file, environment, command line. An undeclared name or section is an error that gives its
+file and line and the closest declared name.
 
     @dataclass(frozen=True, kw_only=True)
     class BridgeSettings:
-        mqtt: str = setting("mqtt://127.0.0.1:1883", help="broker to subscribe at", was=("mqtt_url",))
-        in_flight_max: int = setting(512, help="appends under way at once", minimum=1, maximum=5000)
+        mqtt: str = setting("mqtt://127.0.0.1:1883", help="URL of the MQTT broker", was=("mqtt_url",))
+        in_flight_max: int = setting(512, help="maximum number of appends in flight", minimum=1, maximum=5000)
 
-    load(BridgeSettings, "bridge", file=Path("edgewater.toml"), flags={"in_flight_max": "100"})
+    load_settings(BridgeSettings, "bridge", file=Path("edgewater.toml"), flags={"in_flight_max": "100"})
 
-The environment variable of a field is `EDGEWATER_<SECTION>__<FIELD>`, for instance EDGEWATER_BRIDGE__IN_FLIGHT_MAX.
+The environment variable of a field is `EDGEWATER_<SECTION>__<FIELD>`, for instance EDGEWATER_BRIDGE__IN_FLIGHT_MAX. A
+renamed setting is also accepted under its old name in every source, but only the new name is shown. A number may have a
+unit ("256MiB", "10s") if the field's name says what it counts; see `values.py`.
 
-A setting that was renamed is read by its old name, too, in file, environment and options; only the new one is shown.
+Settings are read once, so a change to the file takes effect when the process restarts.
 
-Numbers may carry a unit where the field's name says what it counts (`setting_values.py`): "256MiB", "10s".
-
-**Delivery**: read once at start; changing a file changes nothing until the process starts again.
-**Bounds**: files of at most 1 MiB; each number has its minimum and maximum here.
+Limits: a file has at most 1 MiB.
 """
 
 from __future__ import annotations
@@ -51,10 +50,10 @@ __all__ = [
 ]
 
 T = TypeVar("T")
-# A section ends at the first two underscores: said so, the search takes time in proportion to the name's length.
+# The section name ends at the first double underscore. Written this way, matching takes linear time.
 _VARIABLE = re.compile(r"EDGEWATER_((?:[A-Za-z0-9]|_(?!_))+)__([A-Za-z0-9_]+)")
 _KUBERNETES_PORT = re.compile(r"(tcp|udp|sctp)://")
-"""What EDGEWATER_LOG_PORT holds in each container beside a Service `edgewater-log`."""
+"""Kubernetes sets EDGEWATER_LOG_PORT to such a URL in every container if a Service is named `edgewater-log`."""
 
 
 def setting(
@@ -66,19 +65,19 @@ def setting(
     choices: tuple[str, ...] = (),
     was: tuple[str, ...] = (),
 ) -> Any:
-    """One field of a settings dataclass: its default, what it means, what it may be, and the names it had."""
+    """Declare a field of a settings dataclass. `was` lists the setting's former names."""
     metadata = {"help": help, "minimum": minimum, "maximum": maximum, "choices": choices, "was": was}
     return dataclasses.field(default=default, metadata=metadata)
 
 
 def declared(cls: type[Any]) -> dict[str, tuple[type[Any], dataclasses.Field[Any]]]:
-    """Field name -> (its type, its dataclass field), in order of declaration."""
+    """Return the type and the dataclass field of each setting by name, in order of declaration."""
     hints = typing.get_type_hints(cls)
     return {field.name: (hints[field.name], field) for field in dataclasses.fields(cls)}
 
 
 def names_read(cls: type[Any]) -> dict[str, str]:
-    """Every name by which a setting is read -> its name: itself, and those it had."""
+    """Map every accepted name, current or former, to the setting's current name."""
     return {name: field.name for field in dataclasses.fields(cls) for name in (field.name, *field.metadata["was"])}
 
 
@@ -90,41 +89,46 @@ def load(
     environment: Mapping[str, str] | None = None,
     flags: Mapping[str, object] | None = None,
 ) -> T:
-    """Settings of `cls` from default < `file` < environment < `flags` (None in flags means: not given).
+    """Load the settings of `cls` from the defaults, `file`, the environment and `flags`, in increasing precedence.
 
-    Raises SettingsError with the place (file:line and section, variable or option) of the first wrong one.
+    A value of None in `flags` means that the option was not given.
+
+    Raises:
+        SettingsError: A setting is invalid. The message gives the file and line, the variable or the option.
     """
     fields, names = declared(cls), names_read(cls)
     values: dict[str, Any] = {}
 
-    def take(name: str, raw: object, where: str, told: dict[str, str]) -> None:
-        """`told` is where the same source has a setting from, by whichever of its names."""
+    def set_value(name: str, raw: object, where: str, locations: dict[str, str]) -> None:
+        """Convert and store one value. `locations` records where the current source has already set each setting."""
         kind, field = fields[names[name]]
         value = checked(convert(kind, name, raw, where), field, where)
-        before = told.setdefault(field.name, where)
-        if before != where and values[field.name] != value:
-            raise SettingsError(f"{before} and {where} are one setting with two values; give it once, as {field.name}")
+        first_location = locations.setdefault(field.name, where)
+        if first_location != where and values[field.name] != value:
+            raise SettingsError(
+                f"{first_location} and {where} are one setting with two values; give it once, as {field.name}"
+            )
         values[field.name] = value
 
     if file is not None:
         document = TomlFile.read(file)
-        told: dict[str, str] = {}
+        source_locations: dict[str, str] = {}
         for name, raw in _section(document, section, names).items():
             if name not in names:
                 raise _unknown(name, fields, f"{document.place(section, name)} [{section}]")
             try:
-                take(name, raw, f"[{section}] {name}", told)
+                set_value(name, raw, f"[{section}] {name}", source_locations)
             except SettingsError as error:
                 raise SettingsError(f"{document.place(section, name)} {error}") from None
-    told = {}
+    source_locations = {}
     for variable, raw_text in (os.environ if environment is None else environment).items():
-        set_here = _variable_field(variable, raw_text, section, names)
-        if set_here is not None:
-            take(set_here, raw_text, f"environment variable {variable}", told)
-    told = {}
+        setting_name = _variable_field(variable, raw_text, section, names)
+        if setting_name is not None:
+            set_value(setting_name, raw_text, f"environment variable {variable}", source_locations)
+    source_locations = {}
     for name, raw in (flags or {}).items():
         if raw is not None:
-            take(name, raw, f"option --{name.replace('_', '-')}", told)
+            set_value(name, raw, f"option --{name.replace('_', '-')}", source_locations)
     return cls(**values)
 
 
@@ -133,7 +137,7 @@ def _unknown(name: str, fields: Iterable[str], where: str) -> SettingsError:
 
 
 def _section(document: TomlFile, section: str, names: Mapping[str, str]) -> dict[str, Any]:
-    """The table of `section`, empty when there is none; every table of the file has to be one that exists."""
+    """Return the table of `section`, or an empty one. Raise SettingsError if the file has an unknown section."""
     for name, value in document.tables.items():
         hint = unknown_section(name, section)
         if hint is not None:
@@ -141,28 +145,28 @@ def _section(document: TomlFile, section: str, names: Mapping[str, str]) -> dict
             if name in names:
                 hint = f"write it below [{section}]"
             raise SettingsError(f"{document.place(name)}: there is no {what} {quoted(name)}; {hint}")
-    found = document.tables.get(section, {})
-    if not isinstance(found, dict):
-        raise SettingsError(f"{document.place(section)}: {section} is {quoted(found)}; write a table [{section}]")
-    return found
+    table = document.tables.get(section, {})
+    if not isinstance(table, dict):
+        raise SettingsError(f"{document.place(section)}: {section} is {quoted(table)}; write a table [{section}]")
+    return table
 
 
 def _variable_field(variable: str, value: str, section: str, names: Mapping[str, str]) -> str | None:
-    """The name of the setting that an environment variable sets, None when it is not about this section."""
+    """Return the name of the setting that an environment variable sets, or None if it is not for this section."""
     where = f"environment variable {variable}"
     match = _VARIABLE.fullmatch(variable)
     if match is None:
-        # One underscore where two belong.
+        # Catch the common mistake of one underscore instead of two.
         prefix = f"EDGEWATER_{section.upper()}_"
         name = variable[len(prefix) :].lower()
         if variable.startswith(prefix) and name in names and not _KUBERNETES_PORT.match(value):
             raise SettingsError(f"{where} sets nothing; did you mean {prefix}_{name.upper()}?")
         return None
-    found, name = match.group(1).lower(), match.group(2).lower()
-    hint = unknown_section(found, section)
+    variable_section, name = match.group(1).lower(), match.group(2).lower()
+    hint = unknown_section(variable_section, section)
     if hint is not None:
-        raise SettingsError(f"{where}: there is no section {quoted(found)}; {hint}")
-    if found != section:
+        raise SettingsError(f"{where}: there is no section {quoted(variable_section)}; {hint}")
+    if variable_section != section:
         return None
     if name not in names:
         raise _unknown(name, dict.fromkeys(names.values()), where)
@@ -170,7 +174,7 @@ def _variable_field(variable: str, value: str, section: str, names: Mapping[str,
 
 
 def add_options(parser: argparse.ArgumentParser, cls: type[Any]) -> None:
-    """Add one `--field-name` option for each declared setting; unset options stay None."""
+    """Add a `--field-name` option for each declared setting. Options that are not given are None."""
     for name, (kind, field) in declared(cls).items():
         parser.add_argument(
             f"--{name.replace('_', '-')}",
@@ -183,7 +187,7 @@ def add_options(parser: argparse.ArgumentParser, cls: type[Any]) -> None:
 
 
 def value_name(name: str, kind: Any, field: dataclasses.Field[Any]) -> str:
-    """What stands for the value in `--help`; completion reads it, too."""
+    """Return the placeholder for the setting's value in `--help`. Shell completion relies on it too."""
     if field.metadata["choices"]:
         return "{" + ",".join(field.metadata["choices"]) + "}"
     if kind is bool:
@@ -194,26 +198,26 @@ def value_name(name: str, kind: Any, field: dataclasses.Field[Any]) -> str:
 
 
 def shown_default(name: str, default: Any) -> str:
-    """A default as a person writes it."""
+    """Format a default value as a user would write it."""
     if isinstance(default, bool):
         return str(default).lower()
     return "empty" if default == "" else with_unit(name, default)
 
 
 def flags_from(arguments: argparse.Namespace, cls: type[Any]) -> dict[str, object]:
-    """The options that `add_options` added, as `load(flags=...)` takes them."""
+    """Return the values of the options that `add_options` added, for `load_settings(flags=...)`."""
     return {name: getattr(arguments, name) for name in names_read(cls)}
 
 
 def sample(cls: type[Any], section: str) -> str:
-    """A commented TOML section with every setting at its default."""
+    """Return a TOML section in which every setting is commented out at its default."""
     lines = [f"[{section}]"]
     for name, (_, field) in declared(cls).items():
         default = field.default
-        shown = with_unit(name, default)
+        text = with_unit(name, default)
         if isinstance(default, bool):
-            shown = shown.lower()
-        elif isinstance(default, (str, Path)) or not shown.replace(".", "").isdecimal():
-            shown = '"' + shown.replace("\\", "\\\\").replace('"', '\\"') + '"'
-        lines += [f"# {field.metadata['help']}", f"# {name} = {shown}"]
+            text = text.lower()
+        elif isinstance(default, (str, Path)) or not text.replace(".", "").isdecimal():
+            text = '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+        lines += [f"# {field.metadata['help']}", f"# {name} = {text}"]
     return "\n".join(lines) + "\n"

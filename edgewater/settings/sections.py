@@ -1,8 +1,6 @@
-"""The sections of a settings file, and where each one's settings are declared.
+"""The sections of a settings file, and the class that declares each one.
 
-The rooms are named as text: who reads the settings of one of them imports nothing of the others.
-
-**Delivery**: fixed for a release. **Bounds**: as listed.
+The classes are named by strings, so that loading one section does not import the packages of the others.
 """
 
 from __future__ import annotations
@@ -26,28 +24,28 @@ SECTIONS = {
     "ca": "edgewater_server.ca.settings:CaSettings",
     "kafka": "edgewater_server.kafka.cluster:KafkaSettings",
 }
-"""Section -> module:class of its settings, in the order in which rows pass them."""
+"""The `module:class` of each section's settings, in the order in which data passes through the services."""
 
 TABLES = ("alarm", "alarms", "calls", "home_assistant", "jobs", "mail", "mappings", "results", "to", "up")
-"""Further tables of a settings file, whose parts read them in their own way."""
+"""The other tables of a settings file, which their services parse themselves."""
 
 
 def declaration(section: str) -> type[Any]:
-    """The class that declares the settings of `section`."""
+    """Import and return the class that declares the settings of `section`."""
     module, _, name = SECTIONS[section].partition(":")
-    found: type[Any] = getattr(importlib.import_module(module), name)
-    return found
+    settings_class: type[Any] = getattr(importlib.import_module(module), name)
+    return settings_class
 
 
-def nearest(name: str, known: Iterable[str], otherwise: str = "known are") -> str:
-    """`did you mean x?`, or all known ones where none is near."""
-    names = list(known)
-    near = difflib.get_close_matches(name.lower(), names, n=1)
-    return f"did you mean {near[0]}?" if near else f"{otherwise} {', '.join(names)}"
+def nearest(name: str, candidates: Iterable[str], otherwise: str = "valid names are") -> str:
+    """Return "did you mean x?", or a list of all candidates if none is similar to `name`."""
+    names = list(candidates)
+    matches = difflib.get_close_matches(name.lower(), names, n=1)
+    return f"did you mean {matches[0]}?" if matches else f"{otherwise} {', '.join(names)}"
 
 
 def unknown_section(name: str, loaded: str) -> str | None:
-    """What to say of a section that does not exist; None when it does, or is the one being loaded."""
+    """Return a hint if section `name` is unknown, or None if it exists or is the section being loaded."""
     if name in SECTIONS or name in TABLES or name == loaded:
         return None
     return nearest(name, sorted({*SECTIONS, *TABLES, loaded}), "sections are")

@@ -1,14 +1,13 @@
-"""A TOML file read with its places: which line a key stands in, for errors that a person can go to.
+"""Read a TOML file and find the line of each key, for error messages.
 
     document = TomlFile.read(Path("edgewater.toml"))
     document.tables["agent"]["device"]
-    document.place("agent", "device")           # edgewater.toml:7
+    document.location("agent", "device")        # edgewater.toml:7
 
-The parser of the standard library knows no places. So a line that may hold the key is found as text, and is taken
-when the file up to there holds the key for the parser, too: text in a multi-line string is not mistaken for it.
+`tomllib` does not report positions. Candidate lines are therefore found by text search, and a line is accepted if
+parsing the file up to that line yields the key. This keeps text in a multi-line string from being mistaken for the key.
 
-**Bounds**: files of at most 1 MiB; a place is looked for in at most 200 lines that name the key (after that, and where
-it cannot be told, the place is the file).
+Limits: a file has at most 1 MiB. At most 200 candidate lines are tried; if none is accepted, the location has no line.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _AT_LINE = re.compile(r" \(at line (\d+), column (\d+)\)$")
 
 @dataclass(frozen=True, slots=True)
 class TomlFile:
-    """What `path` holds."""
+    """The text of a TOML file and its parsed tables."""
 
     path: Path
     text: str
@@ -41,15 +40,19 @@ class TomlFile:
 
     @classmethod
     def read(cls, path: Path) -> TomlFile:
-        """Read the file; SettingsError names the file, the line where there is one, and what to do."""
+        """Read and parse the file. Raise SettingsError with the file, the line if known, and the next step."""
         text = decoded(path, _read(path))
         try:
             return cls(path, text, tomllib.loads(text))
-        except (ValueError, RecursionError) as error:  # TOMLDecodeError, and a number of more digits than Python reads
+        # ValueError covers TOMLDecodeError and integers with too many digits.
+        except (ValueError, RecursionError) as error:
             raise SettingsError(_not_toml(path, text, error)) from None
 
     def place(self, *keys: str | int) -> str:
-        """`file:line` of the key at this path (numbers count tables of an array); the file when that cannot be told."""
+        """Return `file:line` for the key at this path, or only the file if the line is unknown.
+
+        An integer in `keys` is an index into an array of tables.
+        """
         line = _line(self.text, keys)
         return str(self.path) if line is None else f"{self.path}:{line}"
 
@@ -75,14 +78,14 @@ def _read(path: Path) -> bytes:
 def _not_toml(path: Path, text: str, error: Exception) -> str:
     if isinstance(error, RecursionError):
         return f"{path}: this is nested too deeply; is it the right file?"
-    found = _AT_LINE.search(str(error))
-    # What the parser misses at the end of the document is missing in its last line.
-    number = int(found.group(1)) if found else max(1, len(text.splitlines()))
-    what = _AT_LINE.sub("", str(error)).removesuffix(" (at end of document)")
+    position = _AT_LINE.search(str(error))
+    # An error at the end of the document is reported at its last line.
+    number = int(position.group(1)) if position else max(1, len(text.splitlines()))
+    problem = _AT_LINE.sub("", str(error)).removesuffix(" (at end of document)")
     hint = "write name = value, text in quotes"
-    if what.startswith("Cannot"):
+    if problem.startswith("Cannot"):
         hint = "a name may stand once in a section, and a section once in a file"
-    return f"{path}:{number}: this is not TOML: {what}; {hint}"
+    return f"{path}:{number}: this is not TOML: {problem}; {hint}"
 
 
 def _line(text: str, keys: tuple[str | int, ...]) -> int | None:
@@ -92,17 +95,17 @@ def _line(text: str, keys: tuple[str | int, ...]) -> int | None:
     key = re.escape(names[-1])
     pattern = re.compile(rf"""(?:^|[\s.{{,\["'])(?:{key})["']?\s*(?:[=.\]])""")
     lines = text.splitlines(keepends=True)
-    tried = 0
+    attempts = 0
     for number, line in enumerate(lines, 1):
-        if tried < _CANDIDATES_MAX and pattern.search(line):
-            tried += 1
+        if attempts < _CANDIDATES_MAX and pattern.search(line):
+            attempts += 1
             if _holds(_up_to_a_whole_value(lines, number), keys):
                 return number
     return None
 
 
 def _up_to_a_whole_value(lines: list[str], number: int) -> dict[str, Any]:
-    """The shortest start of the file with these lines that is TOML: a value may go on over several lines."""
+    """Parse the shortest valid prefix of the file that includes line `number`. A value may span several lines."""
     for end in range(number, min(len(lines), number + _VALUE_LINES_MAX) + 1):
         try:
             return tomllib.loads("".join(lines[:end]))
@@ -112,10 +115,10 @@ def _up_to_a_whole_value(lines: list[str], number: int) -> dict[str, Any]:
 
 
 def _holds(tables: dict[str, Any], keys: tuple[str | int, ...]) -> bool:
-    found: Any = tables
+    value: Any = tables
     for key in keys:
         try:
-            found = found[key]
+            value = value[key]
         except (KeyError, IndexError, TypeError):
             return False
     return True

@@ -1,4 +1,4 @@
-"""One table of a TOML file that people write: its values by their kind, and each mistake with its line."""
+"""Typed access to one table of a user's TOML file. Errors give the file and line."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ __all__ = ["TomlTable"]
 
 
 class TomlTable:
-    """`values` at `place` in `document`, which may have `keys` (None: any). All that is wrong is a SettingsError."""
+    """The table `values` at key path `place` in `document`.
+
+    `keys` are the allowed keys; None allows any. Every invalid key or value raises SettingsError.
+    """
 
     def __init__(self, document: TomlFile, values: Any, keys: Collection[str] | None, *place: str | int) -> None:
         self._document = document
@@ -31,30 +34,32 @@ class TomlTable:
         return key in self.values
 
     def wrong(self, text: str, *key: str) -> NoReturn:
-        """Refuse the table, or its `key`."""
+        """Raise SettingsError with the location of the table, or of its `key`."""
         raise SettingsError(f"{self._document.place(*self._place, *key)}: {text}") from None
 
     @contextlib.contextmanager
     def reading(self, key: str) -> Iterator[None]:
-        """Errors within are those of `key`."""
+        """Re-raise any EdgewaterError from the block as a SettingsError at the location of `key`."""
         try:
             yield
         except EdgewaterError as error:
             self.wrong(f"{key}: {error}", key)
 
     def table(self, key: str, keys: Collection[str] | None = None) -> TomlTable:
-        """Empty where it is not there."""
+        """Return the nested table `key`, which is empty if the key is absent."""
         return TomlTable(self._document, self.values.get(key, {}), keys, *self._place, key)
 
     def tables(self, key: str, keys: Collection[str]) -> list[TomlTable]:
-        """Those of `[[key]]`."""
-        found = self.values.get(key, [])
-        if not isinstance(found, list):
+        """Return the tables of the array `[[key]]`."""
+        entries = self.values.get(key, [])
+        if not isinstance(entries, list):
             self.wrong(f"write [[{key}]], with two brackets", key)
-        return [TomlTable(self._document, one, keys, *self._place, key, number) for number, one in enumerate(found)]
+        return [
+            TomlTable(self._document, entry, keys, *self._place, key, number) for number, entry in enumerate(entries)
+        ]
 
     def text(self, key: str, *choices: str) -> str:
-        """Where it is not there, the first of `choices`, or nothing."""
+        """Return a string value. If the key is absent, return the first of `choices`, or "" if there are none."""
         value = self.values.get(key, choices[0] if choices else "")
         if not isinstance(value, str) or (choices and value not in choices):
             advice = f"use one of {', '.join(choices)}" if choices else "write a text"
@@ -62,7 +67,7 @@ class TomlTable:
         return value
 
     def texts(self, key: str) -> tuple[str, ...]:
-        """One, or a list."""
+        """Return a value that may be one string or a list of strings."""
         value = self.values.get(key, [])
         texts = [value] if isinstance(value, str) else value
         if not isinstance(texts, list) or not all(isinstance(text, str) and text for text in texts):
@@ -70,14 +75,14 @@ class TomlTable:
         return tuple(texts)
 
     def number(self, key: str) -> float | None:
-        """None where it is not there."""
+        """Return a number, or None if the key is absent."""
         value = self.values.get(key)
         if value is not None and (isinstance(value, bool) or not isinstance(value, (int, float))):
             self.wrong(f"{key} is {quoted(value)}; write a number", key)
         return None if value is None else float(value)
 
     def flag(self, key: str) -> bool:
-        """False where it is not there."""
+        """Return a boolean, or False if the key is absent."""
         value = self.values.get(key, False)
         if not isinstance(value, bool):
             self.wrong(f"{key} is {quoted(value)}; write true or false", key)

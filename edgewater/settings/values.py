@@ -1,12 +1,12 @@
-"""One setting's value: from TOML, text or a number with a unit to the declared type, within its bounds.
+"""Convert the raw value of a setting to its declared type, and check its bounds.
 
-    convert(int, "spool_bytes_max", "256MiB", "option --spool-bytes-max")       268435456
-    convert(float, "stall_s", "1500ms", "...")                                  1.5
+    convert_value(int, "spool_bytes_max", "256MiB", "option --spool-bytes-max")       268435456
+    convert_value(float, "stall_s", "1500ms", "...")                                  1.5
 
-A number may carry a unit where the setting's name says what it counts: bytes (`_bytes` in the name) B, kB, MB, GB, TB,
-KiB, MiB, GiB, TiB; times (`_s` or `_ms` at its end) ms, s, min, h, d.
+A number may have a unit if the setting's name says what it counts. A name that contains `bytes` accepts B, kB, MB, GB,
+TB, KiB, MiB, GiB and TiB. A name that ends in `_s` or `_ms` accepts ms, s, min, h and d.
 
-**Delivery**: pure. **Bounds**: numbers are finite; a whole number has no fraction; text keeps to one line.
+Numbers must be finite, and an integer setting rejects fractions.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _NUMBER_MAX = 10**_DIGITS_MAX
 
 
 def units_of(name: str) -> dict[str, Fraction]:
-    """The units that a value of the setting `name` may be written with, and what one is in the setting's own unit."""
+    """Return the units that setting `name` accepts, each with its factor to the setting's own unit."""
     if name.endswith("_s"):
         return _SECONDS
     if name.endswith("_ms"):
@@ -39,7 +39,7 @@ def units_of(name: str) -> dict[str, Fraction]:
 
 
 def with_unit(name: str, value: Any) -> str:
-    """A value as text; bytes with the largest binary unit that gives a whole number."""
+    """Format a setting's value. A size gets the largest binary unit that divides it exactly."""
     if isinstance(value, int) and not isinstance(value, bool) and value >= 1024 and "KiB" in units_of(name):
         for unit in ("TiB", "GiB", "MiB", "KiB"):
             if value % _BYTES[unit] == 0:
@@ -48,7 +48,7 @@ def with_unit(name: str, value: Any) -> str:
 
 
 def convert(kind: Any, name: str, raw: object, where: str) -> Any:
-    """`raw` as a value of the type `kind`; SettingsError says `where` it stands, what it is and what to write."""
+    """Convert `raw` to the type `kind`. Raise SettingsError, prefixed with `where`, if it is invalid."""
     if kind is bool:
         return _boolean(raw, where)
     if kind in (int, float):
@@ -76,26 +76,26 @@ def _number(kind: type[int | float], name: str, raw: object, where: str) -> int 
         raise SettingsError(f"{where} is {quoted(raw)}; use a number")
     units = units_of(name)
     exact = _fraction(raw, units)
-    article = "a whole number" if kind is int else "a number"
+    expected = "a whole number" if kind is int else "a number"
     if exact is None:
         example = ", or one with a unit (" + ", ".join(units) + ")" if units else ""
-        raise SettingsError(f"{where} is {quoted(raw)}; use {article}{example}")
+        raise SettingsError(f"{where} is {quoted(raw)}; use {expected}{example}")
     if kind is float:
         return float(exact)
     if exact.denominator != 1:
-        raise SettingsError(f"{where} is {quoted(raw)}; use {article}")
+        raise SettingsError(f"{where} is {quoted(raw)}; use {expected}")
     return int(exact)
 
 
 def _fraction(raw: float | str, units: dict[str, Fraction]) -> Fraction | None:
-    """The number exactly, in the setting's own unit; None when it is none."""
+    """Return the exact number in the setting's own unit, or None if `raw` is not a valid number."""
     if not isinstance(raw, str):
-        return Fraction(raw) if abs(raw) < _NUMBER_MAX else None  # not so for NaN and infinity either
-    found = _NUMBER.fullmatch(raw.strip())
-    if found is None or len(found.group(1)) > _DIGITS_MAX:
+        return Fraction(raw) if abs(raw) < _NUMBER_MAX else None  # The comparison is also false for NaN and infinity.
+    match = _NUMBER.fullmatch(raw.strip())
+    if match is None or len(match.group(1)) > _DIGITS_MAX:
         return None
-    number = Fraction(found.group(1).replace("_", ""))
-    unit = found.group(2)
+    number = Fraction(match.group(1).replace("_", ""))
+    unit = match.group(2)
     if unit and unit not in units:
         return None
     number *= units[unit] if unit else 1
@@ -103,7 +103,7 @@ def _fraction(raw: float | str, units: dict[str, Fraction]) -> Fraction | None:
 
 
 def checked(value: Any, field: dataclasses.Field[Any], where: str) -> Any:
-    """`value` when it is within what its declaration allows; SettingsError names what is allowed."""
+    """Return `value` if its declaration allows it. Otherwise raise SettingsError with the allowed values."""
     minimum, maximum, choices = (field.metadata.get(key) for key in ("minimum", "maximum", "choices"))
     if minimum is not None and value < minimum:
         raise SettingsError(f"{where} is {value}; the least allowed is {minimum}")

@@ -1,4 +1,4 @@
-"""How long to wait before the next try: a pause that doubles with each failure in a row, partly random if wanted."""
+"""Exponential backoff with optional jitter."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ _DOUBLINGS_MAX = 64
 
 
 class Backoff:
-    """Pauses of `first_s`, twice that, and so on up to `longest_s`.
+    """Delays that start at `first_s` and double with each consecutive failure, up to `longest_s`.
 
-    `jitter` is the part of each pause that is random, so that many who failed together do not come back together:
-    with 1 it is anything from 0 ("full jitter"), with 0.5 at least half of it. `generator` makes it repeatable.
+    `jitter` is the fraction of each delay that is random, so that clients that failed together do not retry together.
+    With 1 the delay can be anything down to 0 ("full jitter"); with 0.5 it is at least half. Pass `generator` to make
+    the delays repeatable.
     """
 
     def __init__(
@@ -26,17 +27,17 @@ class Backoff:
         self._failures = 0
 
     def after_s(self, failures: int) -> float:
-        """The pause after so many failures in a row, 1 or more, for those who count themselves."""
-        pause_s = min(self._longest_s, self._first_s * 2.0 ** min(failures - 1, _DOUBLINGS_MAX))
+        """Return the delay after `failures` consecutive failures (at least 1), for callers that count them."""
+        delay_s = min(self._longest_s, self._first_s * 2.0 ** min(failures - 1, _DOUBLINGS_MAX))
         if not self._jitter:
-            return pause_s
-        return (self._generator or random).uniform(pause_s * (1 - self._jitter), pause_s)
+            return delay_s
+        return (self._generator or random).uniform(delay_s * (1 - self._jitter), delay_s)
 
     def next_s(self) -> float:
-        """The pause after one more failure."""
+        """Record one more failure and return the delay."""
         self._failures += 1
         return self.after_s(self._failures)
 
     def reset(self) -> None:
-        """It went well: the next pause is a first one again."""
+        """Record a success, so that the next delay is `first_s` again."""
         self._failures = 0

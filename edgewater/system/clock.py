@@ -1,7 +1,4 @@
-"""The clocks of a process, given to code as an argument, so that tests can move time.
-
-**Bounds**: microseconds since 1970 fit 64 bits until the year 294247.
-"""
+"""Clocks that are passed to code as an argument, so that tests can control time."""
 
 from __future__ import annotations
 
@@ -13,19 +10,19 @@ __all__ = ["Clock", "ManualClock", "SystemClock", "moment"]
 
 
 def moment(seconds: float) -> str:
-    """Unix seconds as people read them: `2026-12-17 18:00 UTC`."""
+    """Format Unix seconds as `2026-12-17 18:00 UTC`."""
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"
 
 
 class Clock(Protocol):
-    """Two clocks: one for stamps that leave the process, one for durations."""
+    """A wall clock for timestamps that leave the process, and a monotonic clock for durations."""
 
     def time_us(self) -> int:
-        """Microseconds since 1970-01-01 UTC; may jump."""
+        """Return microseconds since 1970 UTC, which fit in 64 bits until the year 294247. The value may jump."""
         ...
 
     def monotonic_s(self) -> float:
-        """Seconds since an arbitrary start; never goes back."""
+        """Return seconds since an arbitrary start. The value never decreases."""
         ...
 
 

@@ -1,11 +1,12 @@
-"""Crash points: named places where a test lets a process kill itself, to see what a restart makes of it.
+"""Crash points: named locations in the code where a test can make a process kill itself, to check its recovery.
 
-EDGEWATER_CRASH_POINT=bridge.append.after:3 ends the process with SIGKILL at the third pass of that place. With
-EDGEWATER_CRASH_POINT=@FILE each pass of any place reads what FILE says (nothing, name or name:n), so that a process
-can be armed while it runs; passes count from when the file said so.
+With EDGEWATER_CRASH_POINT=bridge.append.after:3 the process sends itself SIGKILL the third time it reaches that point.
+Nothing is flushed, closed or acknowledged.
 
-**Delivery**: as after `kill -9`: nothing is flushed, closed or answered. **Bounds**: one point a process at a time;
-without the variable a pass costs one comparison.
+With EDGEWATER_CRASH_POINT=@FILE the process rereads FILE at every crash point, so it can be armed while it runs. The
+file is empty or holds `name` or `name:n`. Passes are counted from when its content last changed.
+
+Limits: one point can be armed in a process at a time. Without the variable, a crash point costs one comparison.
 """
 
 from __future__ import annotations
@@ -33,8 +34,8 @@ _name, _passes_left = _armed(_said)
 
 
 def crash_point(name: str) -> None:
-    """Kill this process here, if EDGEWATER_CRASH_POINT names this place and this is its n-th pass."""
-    global _passes_left  # noqa: PLW0603 - one counter a process is the point
+    """Kill this process if EDGEWATER_CRASH_POINT names this point and this is the n-th time it is reached."""
+    global _passes_left  # noqa: PLW0603 - the counter is deliberately per process
     if not _VARIABLE:
         return
     if _FILE is not None:
@@ -47,7 +48,7 @@ def crash_point(name: str) -> None:
 
 
 def _read(file: Path) -> None:
-    """Arm what the file says, when it says something new; a file that is not there says nothing."""
+    """Arm the point that the file names, if its content has changed. A missing file counts as empty."""
     global _said, _name, _passes_left  # noqa: PLW0603 - as above
     try:
         text = file.read_text("utf-8").strip()

@@ -56,18 +56,18 @@ def set_mode(path: Path, mode: int) -> None:
 
 
 def is_database(path: Path) -> bool:
-    """Whether the file is one of SQLite's."""
+    """Return True if the file is an SQLite database."""
     with path.open("rb") as file:
         return file.read(len(_SQLITE)) == _SQLITE
 
 
 def copy_file(source: Path, target: Path, mode: int | None = None) -> None:
     """Copy the present content of `source` to the new file `target`, with `mode` or else the mode of `source`."""
-    with source.open("rb") as given, open(target, "xb", opener=_open_private) as written:
-        shutil.copyfileobj(given, written, PIECE_BYTES)
-        written.flush()
-        set_mode(target, os.fstat(given.fileno()).st_mode if mode is None else mode)
-        os.fsync(written.fileno())
+    with source.open("rb") as source_file, open(target, "xb", opener=_open_private) as target_file:
+        shutil.copyfileobj(source_file, target_file, PIECE_BYTES)
+        target_file.flush()
+        set_mode(target, os.fstat(source_file.fileno()).st_mode if mode is None else mode)
+        os.fsync(target_file.fileno())
 
 
 def copy_database(source: Path, target: Path) -> None:
@@ -80,10 +80,12 @@ def copy_database(source: Path, target: Path) -> None:
     os.close(_open_private(str(target), os.O_WRONLY | os.O_CREAT | os.O_EXCL))
     try:
         with (
-            contextlib.closing(sqlite3.connect(f"{source.resolve().as_uri()}?mode=ro", uri=True, timeout=30)) as given,
-            contextlib.closing(sqlite3.connect(target)) as written,
+            contextlib.closing(
+                sqlite3.connect(f"{source.resolve().as_uri()}?mode=ro", uri=True, timeout=30)
+            ) as source_database,
+            contextlib.closing(sqlite3.connect(target)) as target_database,
         ):
-            given.backup(written)
+            source_database.backup(target_database)
         # SQLite copies pages without looking at them.
         check_database(target)
     except sqlite3.Error as error:

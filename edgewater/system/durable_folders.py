@@ -1,7 +1,9 @@
-"""Folders whose names survive a loss of power: a new name is durable only when the folder that holds it was synced.
+"""Create folders that survive a power loss. A new directory entry is durable only after its parent has been synced.
 
-**Delivery**: when `make_folder` returns, the folder is there after any crash, also where an earlier process made it and
-was killed before it could sync the name. **Bounds**: one sync, and one more for each folder that had to be made.
+Guarantees: once `make_folder` returns, the folder survives any crash. This holds even if an earlier process created it
+and was killed before syncing.
+
+Limits: a call costs one fsync, plus one for each folder that it creates.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ __all__ = ["make_folder", "sync_folder"]
 
 
 def sync_folder(folder: Path) -> None:
-    """fsync a folder, so that the names in it survive a loss of power. OSError."""
+    """Call fsync on a folder, so that its entries survive a power loss. Raise OSError on failure."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -23,10 +25,10 @@ def sync_folder(folder: Path) -> None:
 
 
 def make_folder(folder: Path) -> None:
-    """Make `folder`, and those above it that are missing, durably. OSError: it is a file, or cannot be made."""
+    """Durably create `folder` and any missing parents. Raise OSError if the path is a file or cannot be created."""
     folder = Path(os.path.abspath(folder))
-    there = folder.is_dir()
-    if not there:
+    existed = folder.is_dir()
+    if not existed:
         if folder.parent != folder:
             make_folder(folder.parent)
         try:
@@ -36,6 +38,6 @@ def make_folder(folder: Path) -> None:
     try:
         sync_folder(folder.parent)
     except PermissionError:
-        # Who may not list the folder above did not make this one, unless it was made just now.
-        if not there:
+        # A user who cannot read the parent did not create an existing folder, so only a new folder must be synced.
+        if not existed:
             raise

@@ -1,4 +1,4 @@
-"""Python's garbage collector, set for processes through which many small records pass."""
+"""Tune Python's garbage collector for processes that handle many small records."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ _YOUNG_OBJECTS = 50_000
 
 
 def collect_seldom() -> None:
-    """Call it when the process has loaded what it needs.
+    """Make garbage collection less frequent. Call this once the process has finished its imports and setup.
 
-    By default the collector runs after 700 new objects, so it finds every record that is under way alive, again and
-    again, and then goes through all modules and all devices for them."""
+    By default the collector runs after every 700 new objects. It repeatedly finds the in-flight records alive, and
+    their survival triggers full collections that traverse all modules and all per-device state.
+    """
     gc.freeze()
     gc.set_threshold(_YOUNG_OBJECTS)

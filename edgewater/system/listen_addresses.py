@@ -1,7 +1,6 @@
-"""Addresses that servers listen at: who reaches them, why listening failed, and finding clients that are gone.
+"""Helpers for listening sockets: format addresses, explain why binding failed, and detect dead clients.
 
-**Delivery**: an error is one line with the address, the system's reason, and which option to change. **Bounds**: a
-client whose machine or network is gone without a word gives its connection back within two minutes.
+Limits: the connection of a client whose machine or network disappears is closed within two minutes.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _STEPS = {
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine's own processes reach what listens at `host`."""
+    """Return True if only processes on this machine can reach a server that listens on `host`."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -35,24 +34,27 @@ def is_loopback(host: str) -> bool:
 
 
 def host_port(host: str, port: int) -> str:
-    """`host:port` as people and URLs have it: an IPv6 address stands in brackets."""
+    """Return `host:port`, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def cannot_listen(host: str, port: int, error: BaseException) -> StopError:
-    """The error to raise for what listening at `host:port` raised; libraries wrap the system's error in their own."""
-    found: BaseException | None = error
-    while found is not None and not isinstance(found, OSError):
-        found = found.__cause__ or found.__context__
-    number = found.errno if isinstance(found, OSError) and found.errno is not None else 0
-    # A name that cannot be resolved has numbers of its own, below zero.
-    reason = os.strerror(number) if number > 0 else str(found or error)
+    """Return the StopError for a failure to listen on `host:port`, with the system's reason and the option to change.
+
+    Libraries wrap the OSError in their own exceptions, so the chain of causes is searched for it.
+    """
+    cause: BaseException | None = error
+    while cause is not None and not isinstance(cause, OSError):
+        cause = cause.__cause__ or cause.__context__
+    number = cause.errno if isinstance(cause, OSError) and cause.errno is not None else 0
+    # Name resolution errors have their own negative numbers, which os.strerror does not know.
+    reason = os.strerror(number) if number > 0 else str(cause or error)
     step = _STEPS.get(number, "give another --host or --port")
     return StopError(f"cannot listen on {host_port(host, port)}: {reason}; {step}")
 
 
 def find_dead_peers(connection: socket.socket | None) -> None:
-    """Have the system ask a client that says nothing whether it is still there (half-open connections)."""
+    """Enable TCP keepalive, so that half-open connections are detected and closed."""
     if connection is not None:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_AFTER_S)
@@ -61,7 +63,7 @@ def find_dead_peers(connection: socket.socket | None) -> None:
 
 
 def client_host(host: str) -> str:
-    """The address by which a client on this machine reaches a server that listens at `host`."""
+    """Return the address at which a local client reaches a server that listens on `host`."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:

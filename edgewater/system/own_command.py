@@ -11,5 +11,5 @@ __all__ = [
 
 
 def edgewater_command(*arguments: str | Path) -> tuple[str, ...]:
-    """The command line of `edgewater ...` in this very interpreter, whatever modules lie in the current directory."""
+    """Return the command line for `edgewater ...` in this interpreter, ignoring modules in the current directory."""
     return (sys.executable, "-P", "-m", "edgewater.cli.main", *map(str, arguments))

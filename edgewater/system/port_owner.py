@@ -1,4 +1,4 @@
-"""Who listens at a port of this machine, as far as Linux tells us."""
+"""Find the process that listens on a local TCP port, using Linux's /proc."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ _OURS = "edgewater.cli.main"
 
 
 def port_holder(port: int) -> str:
-    """`mosquitto, process 712`; empty when nobody listens there, or the process is another user's."""
-    wanted = {f"socket:[{inode}]" for inode in _listening(port)}
-    if wanted:
+    """Return a text such as "mosquitto, process 712", or "" if the port is free or another user's process has it."""
+    sockets = {f"socket:[{inode}]" for inode in _listening(port)}
+    if sockets:
         for folder in _PROC.iterdir():
-            if folder.name.isdecimal() and _holds(folder, wanted):
+            if folder.name.isdecimal() and _holds(folder, sockets):
                 return f"{_name(folder)}, process {folder.name}"
     return ""
 
 
 def _listening(port: int) -> set[str]:
-    """The inodes of the sockets that listen at the port."""
-    found = set()
+    """Return the inodes of the sockets that listen on the port."""
+    inodes = set()
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
             for line in (_PROC / "net" / table).read_text().splitlines()[1:]:
                 fields = line.split()
                 if fields[3] == _LISTENS and int(fields[1].rpartition(":")[2], 16) == port:
-                    found.add(fields[9])
-    return found
+                    inodes.add(fields[9])
+    return inodes
 
 
 def _holds(folder: Path, sockets: set[str]) -> bool:
@@ -45,7 +45,7 @@ def _holds(folder: Path, sockets: set[str]) -> bool:
 
 
 def _name(folder: Path) -> str:
-    """The program; of ours the command, as `edgewater mqtt`."""
+    """Return the program's name or, for an Edgewater process, its command, such as `edgewater mqtt`."""
     with contextlib.suppress(OSError, ValueError):
         words = (folder / "cmdline").read_bytes().decode("utf-8", "replace").split("\0")
         if _OURS in words:

@@ -1,6 +1,6 @@
-"""What the system says of a process: whether it is there, and what memory it has.
+"""Check whether a process is alive and how much memory it uses.
 
-Linux's /proc is read; where there is none, a process is there when a signal could be sent to it.
+The information comes from Linux's /proc. Without /proc, a process counts as alive if it can be sent a signal.
 """
 
 from __future__ import annotations
@@ -13,11 +13,14 @@ __all__ = ["is_alive", "memory_bytes"]
 
 _PROC = Path("/proc")
 _TOLERANCE_S = 5.0
-"""By how much a process' start may lie after a time it wrote, since the system's clock may have been set meanwhile."""
+"""How much later a process may appear to have started than a timestamp it wrote, because the clock may have been set.
+"""
 
 
 def is_alive(pid: int, wrote_at_s: float) -> bool:
-    """Whether the process that wrote something at this time (Unix seconds) still runs, not another of its number."""
+    """Return True if the process that wrote a file at `wrote_at_s` (Unix seconds) still runs and its pid was not
+    reused.
+    """
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -34,9 +37,9 @@ def is_alive(pid: int, wrote_at_s: float) -> bool:
 
 
 def _stat(pid: int) -> tuple[str, float] | None:
-    """(state, start in Unix seconds) of a process, or None where the system does not say."""
+    """Return the state of a process and its start time in Unix seconds, or None if they are unavailable."""
     with contextlib.suppress(OSError, ValueError, IndexError):
-        # The name, in parentheses, may hold anything; what follows the last one does not.
+        # The process name in parentheses may contain any character, so split after the last parenthesis.
         fields = (_PROC / str(pid) / "stat").read_text("utf-8", "replace").rpartition(")")[2].split()
         booted_at_s = next(
             float(line.split()[1]) for line in (_PROC / "stat").read_text().splitlines() if line.startswith("btime ")
@@ -46,7 +49,7 @@ def _stat(pid: int) -> tuple[str, float] | None:
 
 
 def memory_bytes(pid: int) -> int | None:
-    """Resident memory of a process; None where the system does not say."""
+    """Return the resident memory of a process, or None if it is unavailable."""
     with contextlib.suppress(OSError, ValueError, IndexError):
         return int((_PROC / str(pid) / "statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     return None

@@ -1,17 +1,18 @@
-"""How a process tells others on the same machine how it is: one small JSON file, replaced atomically.
+"""Publish a process's status to other local processes as a small JSON file that is replaced atomically.
 
-A process writes `<run_dir>/<name>.json` when it is ready and then about twice a second. Whoever reads it
-(the demo's display, `edgewater status`, tests) sees a whole file or none.
+A process writes `<run_dir>/<name>.json` when it is ready, and then about twice a second. Readers such as `edgewater
+status` see either a complete file or none.
 
-Where the run directory is on the machine's disk it has links, and the files are in memory: replaced so often, they
-would be most of what an idle machine writes to its card. When the machine starts again they are gone, as their
-processes are; what is to be known then is kept on the disk now and then. In a container they stay where they are, since
-others may share the folder and not the memory.
+If the run directory is on a disk, it holds only symbolic links and the files are in /dev/shm. Otherwise these frequent
+writes would be most of what an idle machine writes to its SD card. The files disappear at a reboot, so a status that is
+needed afterwards is also saved to disk periodically. In a container the files stay in the run directory, because other
+containers may share that folder but not /dev/shm.
 
-**Delivery**: a status is a hint; nothing that must survive is kept here, so it is not synced, and a disk that is full
-does not end who writes it: the old file stays, and tells by its time that it is old.
-**Bounds**: at most STATUS_BYTES_MAX; a larger one is refused. In memory, files that nobody has replaced for FORGOTTEN_S
-go when the next process begins.
+Guarantees: a status is advisory and is not synced. A full disk does not stop the writer: the old file remains, and its
+timestamp shows that it is stale.
+
+Limits: a status larger than STATUS_BYTES_MAX is rejected. Files in /dev/shm that have not been updated for
+STALE_AFTER_S are deleted when a process next creates one.
 """
 
 from __future__ import annotations
@@ -34,17 +35,17 @@ _log = logging.getLogger("edgewater.system.status_file")
 
 STATUS_BYTES_MAX = 256 * 1024
 FORGOTTEN_S = 7 * 86_400.0
-_MEMORY = Path("/dev/shm")  # noqa: S108 - a folder of our own there, with names that nobody can guess
+_MEMORY = Path("/dev/shm")  # noqa: S108 - a per-user folder with unguessable file names is used
 _KEPT = ".kept"
 
 
 class StatusFile:
-    """Writes one process's status. `name` is the process's role, for instance `bridge` or `agent-pi4`."""
+    """The writer of one process's status. `name` is the process's role, for instance `bridge` or `agent-pi4`."""
 
     def __init__(
         self, run_dir: Path | str | None, name: str, *, kept_every_s: float = 0.0, bytes_max: int = STATUS_BYTES_MAX
     ) -> None:
-        """`kept_every_s`: so often the disk gets it too, for after a restart of the machine; 0: never."""
+        """`kept_every_s` is the interval for also saving the status to disk, to survive a reboot. 0 disables this."""
         self.path = None if run_dir is None else Path(run_dir) / f"{name}.json"
         self._name = name
         self._bytes_max = bytes_max
@@ -57,7 +58,7 @@ class StatusFile:
             self._file = _in_memory(self.path)
 
     def write(self, **fields: Any) -> None:
-        """Replace the file: pid, name, two times and `fields` (JSON values). Without a run directory: nothing."""
+        """Write the name, pid, start time, current time and `fields` as JSON. Do nothing without a run directory."""
         if self.path is None:
             return
         document = {"name": self._name, "pid": os.getpid(), "started_at": self._started_at, "at": time.time(), **fields}
@@ -84,18 +85,18 @@ def _replace(path: Path, data: bytes) -> None:
 
 
 def _in_memory(path: Path) -> Path:
-    """Where the file that others find at `path` is: in memory, behind a link, or there itself where that cannot be."""
+    """Make `path` a link to a file in /dev/shm and return that file. Return `path` itself if that is not possible."""
     folder = _MEMORY / f"edgewater-{os.getuid()}"
     try:
         if not (_on_a_disk(path.parent) and _on_a_disk(Path("/"))):
             return path
-        # Only who can read the link knows the name of what it leads to.
+        # The folder cannot be listed by others, so only users who can read the link learn the file's name.
         folder.mkdir(0o711, exist_ok=True)
-        found = folder.lstat()
-        if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o022:
+        folder_stat = folder.lstat()
+        if not stat.S_ISDIR(folder_stat.st_mode) or folder_stat.st_uid != os.getuid() or folder_stat.st_mode & 0o022:
             return path
-        if path.is_symlink() and (before := path.readlink()).parent == folder:
-            return before
+        if path.is_symlink() and (existing_target := path.readlink()).parent == folder:
+            return existing_target
         _forget_old(folder)
         file = folder / f"{secrets.token_hex(16)}.json"
         temporary = path.with_suffix(f".{os.getpid()}.tmp")
@@ -107,7 +108,7 @@ def _in_memory(path: Path) -> Path:
 
 
 def _on_a_disk(path: Path) -> bool:
-    """Whether a device is behind it, as neither memory nor a container's layers have."""
+    """Return True if a block device backs `path`, which is not the case for tmpfs or a container's overlay."""
     return os.major(path.stat().st_dev) != 0
 
 
@@ -119,8 +120,10 @@ def _forget_old(folder: Path) -> None:
 
 
 def read_status(run_dir: Path | str, name: str, bytes_max: int = STATUS_BYTES_MAX) -> dict[str, Any] | None:
-    """The last status of `name`, or None when there is none (yet), or a loss of power has left something else. After a
-    restart of the machine: what was kept."""
+    """Return the latest status of `name`, or None if there is none or a power loss has corrupted it.
+
+    After a reboot this is the copy that was saved to disk.
+    """
     path = Path(run_dir) / f"{name}.json"
     return _read(path, bytes_max) or _read(path.with_suffix(_KEPT), bytes_max)
 
@@ -128,14 +131,14 @@ def read_status(run_dir: Path | str, name: str, bytes_max: int = STATUS_BYTES_MA
 def _read(path: Path, bytes_max: int) -> dict[str, Any] | None:
     try:
         with path.open("rb") as file:
-            found = json.loads(file.read(min(os.fstat(file.fileno()).st_size, bytes_max) + 1))
+            document = json.loads(file.read(min(os.fstat(file.fileno()).st_size, bytes_max) + 1))
     except (FileNotFoundError, ValueError, RecursionError):
         return None
-    return found if isinstance(found, dict) else None
+    return document if isinstance(document, dict) else None
 
 
 def remove_status(path: Path) -> None:
-    """Remove a status file, wherever it is."""
+    """Remove a status file and, if it is a link, its target."""
     if path.is_symlink():
         path.readlink().unlink(missing_ok=True)
     path.unlink(missing_ok=True)

@@ -1,12 +1,13 @@
-"""Traces for OpenTelemetry: one for each batch, from a function's device to the lake.
+"""OpenTelemetry tracing, with one trace for each batch from its device to the lake.
 
-A batch has an identity that every part knows. Each derives the same trace id from it and sends its own spans, so no
-message carries anything for them: `accept` and `send` by the agent, `append` by the bridge, `land` by the workers.
-Samplers judge by the trace id, so all parts keep the same traces.
+Every service derives the same trace id from the batch's device, epoch and seq, so messages carry no trace context. The
+agent records the spans `accept` and `send`, the bridge `append`, and the workers `land`. Samplers decide by trace id,
+so all services keep the same traces.
 
-The standard variables say where to (OTEL_EXPORTER_OTLP_ENDPOINT) and how many. Without them nothing is loaded.
-**Delivery**: hints; spans that cannot be sent are dropped. **Bounds**: the SDK's queue, 2,048 spans; the end of a
-process waits for its last ones, _TIMEOUT_S a request where nobody says otherwise.
+The standard variables configure the destination (OTEL_EXPORTER_OTLP_ENDPOINT) and sampling. Without an endpoint the SDK
+is not imported. Spans that cannot be sent are dropped.
+
+Limits: the SDK queues 2,048 spans. An exiting process waits for its last spans, by default for _TIMEOUT_S per request.
 """
 
 from __future__ import annotations
@@ -42,29 +43,32 @@ ON = (
 
 
 def begin() -> int:
-    """When a span begins, for `record`; 0 without tracing."""
+    """Return the start time of a span, to pass to `record_span`. Return 0 if tracing is off."""
     return time.time_ns() if ON else 0
 
 
 def trace_id(device: str, epoch: int, seq: int) -> str:
-    """Of a batch, in hexadecimal; of a row, SQL says it: `md5(concat_ws('/', device, epoch, seq))`."""
+    """Return a batch's trace id in hexadecimal.
+
+    In SQL, a row's trace id is `md5(concat_ws('/', device, epoch, seq))`.
+    """
     return hashlib.md5(f"{device}/{epoch}/{seq}".encode(), usedforsecurity=False).hexdigest()
 
 
-def record(part: str, name: str, began_ns: int, batch: tuple[str, int, int], **more: str | int) -> None:
-    """End a span of `part`, called `name`, that began at `began_ns`; it is of a batch (device, epoch, seq)."""
+def record(part: str, name: str, began_ns: int, batch: tuple[str, int, int], **extra_attributes: str | int) -> None:
+    """Record the span `name` of service `part`, from `began_ns` until now, for the batch (device, epoch, seq)."""
     if not began_ns:
         return
     tracer = _tracer(part)
     if tracer is not None:
         _now.trace_id = int(trace_id(*batch), 16)
-        said: dict[str, str | int] = {**dict(zip(("device", "epoch", "seq"), batch, strict=True)), **more}
-        attributes = {f"edgewater.{key}": value for key, value in said.items()}
+        fields: dict[str, str | int] = {**dict(zip(("device", "epoch", "seq"), batch, strict=True)), **extra_attributes}
+        attributes = {f"edgewater.{key}": value for key, value in fields.items()}
         tracer.start_span(name, start_time=began_ns, attributes=attributes).end()
 
 
 def close() -> None:
-    """Send what waits; for a process that does not come to Python's own end, which does so."""
+    """Send the queued spans. Only a process that skips Python's normal shutdown needs to call this."""
     for provider in _open:
         provider.shutdown()
 
@@ -75,13 +79,13 @@ _open: list[TracerProvider] = []
 
 @functools.cache
 def _tracer(part: str) -> Tracer | None:
-    """None, and a word about it, where there can be none: rows go on without."""
+    """Return the service's tracer. If it cannot be created, log a warning and return None, so that data still flows."""
     try:
         return _made(part)
     except ModuleNotFoundError as error:
         log.warning("no traces: %s is missing; pip install 'edgewater[telemetry]'", error.name)
-    except Exception as error:  # noqa: BLE001 - the SDK's own for a variable it cannot use
-        log.warning("no traces: OpenTelemetry refuses its variables: %s", error)
+    except Exception as error:  # noqa: BLE001 - the SDK raises various errors for invalid variables
+        log.warning("no traces: invalid OpenTelemetry variables: %s", error)
     return None
 
 

@@ -1,4 +1,4 @@
-"""A file descriptor by which other threads and signal handlers end a loop's wait."""
+"""A file descriptor with which other threads and signal handlers wake up an event loop."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ __all__ = ["Wakeup"]
 
 
 class Wakeup:
-    """Readable from `wake` to `clear`; many wakes in between cost one system call."""
+    """A pipe that is readable from `wake()` until `clear()`. Repeated wakes in between cost only one system call."""
 
     def __init__(self) -> None:
         self._reader, self._writer = os.pipe()
@@ -18,24 +18,25 @@ class Wakeup:
         self._woken = False
 
     def fileno(self) -> int:
-        """What the loop waits for."""
+        """Return the descriptor for the loop to wait on."""
         return self._reader
 
     def wake(self) -> None:
-        """From any thread or signal handler."""
+        """Make the descriptor readable. This is safe in any thread or signal handler."""
         if not self._woken:
             self._woken = True
             with contextlib.suppress(OSError):
                 os.write(self._writer, b"\0")
 
     def clear(self) -> None:
-        """Before the loop looks at what it was woken for."""
+        """Drain the pipe. Call this before the loop checks for the work it was woken for."""
         with contextlib.suppress(BlockingIOError):
             os.read(self._reader, 4096)
-        # Not before: a wake in between would be read away, and hold back all that follow it.
+        # Reset the flag after the read. Otherwise a wake in between would be drained with the flag still set, which
+        # would suppress all later wakes.
         self._woken = False
 
     def close(self) -> None:
-        """Only when nobody is left to wake."""
+        """Close the pipe. No thread may call `wake()` afterwards."""
         os.close(self._reader)
         os.close(self._writer)

@@ -1,4 +1,4 @@
-"""What `edgewater doctor --security`, `agent doctor` and `lake doctor` find, and how they print it."""
+"""The findings of `edgewater doctor --security`, `agent doctor` and `lake doctor`, and their formatting."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ __all__ = ["Finding", "shown"]
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What was looked at, how it is, the evidence for that, and what fixes it: empty where nothing is to be done."""
+    """The result of one check, with its evidence. `fix` is advice for the user, and is empty if nothing needs doing."""
 
     check: str
     status: str
     evidence: str
     fix: str = ""
     subject: str = ""
-    """Which one, where a check looks at several."""
+    """The item that the finding is about, if the check covers several."""
     act: Callable[[], None] | None = field(default=None, compare=False)
-    """Fixes it, where the doctor can do that itself."""
+    """The function that repairs the problem, if the doctor can do that itself."""
 
 
 def shown(findings: Sequence[Finding], *, with_checks: bool = True) -> list[str]:
-    """A text for each finding: status, check and evidence in columns, and the fix on a line below."""
+    """Return a text for each finding: its status, check and evidence in columns, with the fix on a second line."""
     rows = []
-    for one in findings:
-        # Padded, so that the columns of two runs stand at the same place.
-        rows.append([f"{one.status:<4}", f"{one.check:<8}", escaped(one.evidence)])
-        rows.append(["", "", f"  -> {escaped(one.fix)}" if one.fix else ""])
+    for finding in findings:
+        # Pad to fixed widths, so that the columns line up between runs.
+        rows.append([f"{finding.status:<4}", f"{finding.check:<8}", escaped(finding.evidence)])
+        rows.append(["", "", f"  -> {escaped(finding.fix)}" if finding.fix else ""])
     lines = aligned(rows if with_checks else [[status, text] for status, _, text in rows])
-    return ["\n".join(filter(None, both)) for both in zip(lines[::2], lines[1::2], strict=True)]
+    return ["\n".join(filter(None, line_pair)) for line_pair in zip(lines[::2], lines[1::2], strict=True)]

@@ -1,4 +1,4 @@
-"""The text of a small file that somebody has typed, as their editor has saved it."""
+"""Decode a small hand-edited file in the encodings that common editors use."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["decoded"]
 
 
 def decoded(path: Path, raw: bytes) -> str:
-    """UTF-8, or what editors of Windows write: UTF-16 and the code page of Western Europe. SettingsError."""
+    """Decode UTF-8, or the UTF-16 or cp1252 that Windows editors write. Raise SettingsError for anything else."""
     try:
         if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
             return raw.decode("utf-16")

@@ -1,10 +1,9 @@
-"""The one way in which text from outside reaches a terminal or a log: names, reasons, payloads, errors.
+"""Escape untrusted text before it reaches a terminal or a log.
 
-Device ids, MQTT client ids, column names and the words of an error come from anybody. A terminal obeys what is in them:
-clear the screen, set the title, turn what follows around (U+202E). A line end makes a log say what never happened.
+Device ids, MQTT client ids, column names, payloads and error messages can come from anyone. Control sequences in them
+could clear the screen, set the window title or reverse the following text (U+202E). A newline could forge a log entry.
 
-**Delivery**: pure; text of letters, digits and signs of any language comes out as it went in. **Bounds**: none; whoever
-shows it cuts it.
+Printable text in any language passes through unchanged. Nothing is truncated here; that is up to the caller.
 """
 
 from __future__ import annotations
@@ -15,8 +14,9 @@ __all__ = ["escaped", "escaped_lines", "log_to_stderr"]
 
 
 def escaped(text: str) -> str:
-    """`text` on one line, with whatever a terminal would not just show (control characters, C1 and bidirectional ones
-    too) as escapes like \\x1b."""
+    r"""Return `text` on one line, with unprintable characters (including C1 and bidirectional controls) as escapes like
+    \x1b.
+    """
     if text.isprintable():
         return text
     return "".join(
@@ -25,19 +25,19 @@ def escaped(text: str) -> str:
 
 
 def escaped_lines(text: str) -> str:
-    """As `escaped` for text of our own that has several lines."""
+    """Escape each line but keep the newlines. Use this for Edgewater's own multi-line text."""
     return text if text.isprintable() else "\n".join(map(escaped, text.split("\n")))
 
 
 class _LogFormatter(logging.Formatter):
-    """No text can begin a line of the log but the logger: further lines of a message or a traceback are indented."""
+    """A formatter that escapes messages and indents continuation lines, so that no text can forge a log entry."""
 
     def format(self, record: logging.LogRecord) -> str:
         return escaped_lines(super().format(record)).replace("\n", "\n    ")
 
 
 def log_to_stderr(level: int, format: str, datefmt: str | None = None) -> None:
-    """Have this process log to standard error; does nothing where logging is set up already."""
+    """Configure logging to standard error. Do nothing if logging is already configured."""
     handler = logging.StreamHandler()
     handler.setFormatter(_LogFormatter(format, datefmt))
     logging.basicConfig(level=level, handlers=[handler])

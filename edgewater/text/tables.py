@@ -1,10 +1,9 @@
-"""Text for terminals: what may be shown, how wide it is, aligned columns, and a table that fits.
+"""Measure, truncate and align text in columns for a terminal. East Asian characters are two columns wide.
 
-Device ids and strings come from anybody, so control characters are shown as escapes and never sent
-(`escaped`). Letters of East Asia take two columns.
+Callers pass untrusted text through `escape_text` first.
 
-**Bounds**: a cell has at most `cell_width_max` columns; a table that has to fit has text cut down to `CELL_WIDTH_MIN`,
-then columns left out at the right; one stays. What was cut is told.
+Limits: a cell is at most `cell_width_max` wide. To fit a table to the terminal, cells are truncated down to
+`CELL_WIDTH_MIN`, and then columns are dropped from the right until one remains. The result reports both.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
 
 def width_of(text: str) -> int:
-    """Columns that a terminal takes for `text`; colours take none."""
+    """Return the number of terminal columns that `text` takes. Colour codes take none."""
     if "\x1b" in text:
         text = _COLOUR.sub("", text)
     if text.isascii():
@@ -36,33 +35,33 @@ def width_of(text: str) -> int:
 
 
 def cut(text: str, width: int, ellipsis: str = "…") -> str:
-    """`text` in at most `width` columns, with `ellipsis` in place of what is cut off."""
+    """Truncate `text` to at most `width` columns, marking the cut with `ellipsis`."""
     if width_of(text) <= width:
         return text
-    kept = text[: max(0, width - len(ellipsis))]
-    while kept and width_of(kept) > width - len(ellipsis):
-        kept = kept[:-1]
-    return (kept + ellipsis)[:width]
+    prefix = text[: max(0, width - len(ellipsis))]
+    while prefix and width_of(prefix) > width - len(ellipsis):
+        prefix = prefix[:-1]
+    return (prefix + ellipsis)[:width]
 
 
 def padded(text: str, width: int, right: bool = False) -> str:
-    """`text` with spaces up to `width` columns, before it for `right`."""
+    """Pad `text` with spaces to `width` columns. If `right` is true, align it to the right."""
     spaces = " " * max(0, width - width_of(text))
     return spaces + text if right else text + spaces
 
 
 def aligned(rows: Sequence[Sequence[str]], right: Sequence[bool] = ()) -> list[str]:
-    """`rows` as lines with their cells below each other; `right` says which columns stand to the right."""
+    """Return `rows` as lines with aligned columns. `right` says which columns are right-aligned."""
     return _lines(rows, [max(map(width_of, column)) for column in zip(*rows, strict=True)], right)
 
 
 def _lines(rows: Sequence[Sequence[str]], widths: Sequence[int], right: Sequence[bool]) -> list[str]:
-    to_right = [*right, *[False] * len(widths)]
-    return [_GAP.join(map(padded, row, widths, to_right)).rstrip() for row in rows]
+    right_aligned = [*right, *[False] * len(widths)]
+    return [_GAP.join(map(padded, row, widths, right_aligned)).rstrip() for row in rows]
 
 
 class TableText(NamedTuple):
-    """A table as lines, how many columns were left out at the right, and whether a cell was cut."""
+    """The lines of a table, the number of columns dropped from the right, and whether any cell was truncated."""
 
     lines: list[str]
     columns_left_out: int
@@ -78,49 +77,52 @@ def table_lines(
     cell_width_max: int = 64,
     ellipsis: str = "…",
 ) -> TableText:
-    """`rows`, the first one the names, as aligned lines that fit into `width` (None: any).
+    """Format `rows`, the first of which is the header, as aligned lines that fit in `width` (None: no limit).
 
-    `right` says which columns stand to the right, `whole` whose cells are not cut to fit: half a number is another.
+    `right` says which columns are right-aligned. `whole` says which must not be truncated to fit, because a truncated
+    number would read as a different number.
     """
-    wanted = [max(map(width_of, column)) for column in zip(*rows, strict=True)]
-    most = [min(wide, cell_width_max) for wide in wanted]
-    widths = most
+    full_widths = [max(map(width_of, column)) for column in zip(*rows, strict=True)]
+    max_widths = [min(column_width, cell_width_max) for column_width in full_widths]
+    widths = max_widths
     if width is not None:
-        least = [
-            wide if uncut else min(wide, CELL_WIDTH_MIN)
-            for wide, uncut in zip(most, whole or [False] * len(most), strict=True)
+        min_widths = [
+            column_width if uncut else min(column_width, CELL_WIDTH_MIN)
+            for column_width, uncut in zip(max_widths, whole or [False] * len(max_widths), strict=True)
         ]
-        shown = _fitting(least, width)
-        widths = _widths(least[:shown], most[:shown], width)
-    # As many cells as there are widths: the columns that fit.
+        column_count = _fitting(min_widths, width)
+        widths = _widths(min_widths[:column_count], max_widths[:column_count], width)
+    # Zipping with `widths` drops the columns that do not fit.
     lines = _lines(
-        [[cut(cell, wide, ellipsis) for cell, wide in zip(row, widths, strict=False)] for row in rows], widths, right
+        [[cut(cell, column_width, ellipsis) for cell, column_width in zip(row, widths, strict=False)] for row in rows],
+        widths,
+        right,
     )
-    lines.insert(1, _GAP.join("-" * wide for wide in widths))
-    cells_cut = any(a > b for a, b in zip(wanted, widths, strict=False))
-    return TableText(lines, len(wanted) - len(widths), cells_cut)
+    lines.insert(1, _GAP.join("-" * column_width for column_width in widths))
+    cells_cut = any(a > b for a, b in zip(full_widths, widths, strict=False))
+    return TableText(lines, len(full_widths) - len(widths), cells_cut)
 
 
-def _fitting(least: Sequence[int], width: int) -> int:
-    """How many columns go into `width` at their `least` widths; one at least."""
+def _fitting(min_widths: Sequence[int], width: int) -> int:
+    """Return how many columns fit in `width` at their minimum widths, but at least one."""
     total = 0
-    for index, wide in enumerate(least):
-        total += wide + (len(_GAP) if index else 0)
+    for index, column_width in enumerate(min_widths):
+        total += column_width + (len(_GAP) if index else 0)
         if total > width:
             return max(1, index)
-    return len(least)
+    return len(min_widths)
 
 
-def _widths(least: Sequence[int], most: Sequence[int], width: int) -> list[int]:
-    """Between `least` and `most`, as wide as goes into `width`: the narrowest get their most first."""
-    found = [min(wide, max(1, width)) for wide in least]
-    free = width - sum(found) - len(_GAP) * (len(found) - 1)
-    growing = [index for index in range(len(found)) if found[index] < most[index]]
+def _widths(min_widths: Sequence[int], max_widths: Sequence[int], width: int) -> list[int]:
+    """Return column widths between their minimum and maximum that fit in `width`, widening the narrowest first."""
+    widths = [min(column_width, max(1, width)) for column_width in min_widths]
+    free = width - sum(widths) - len(_GAP) * (len(widths) - 1)
+    growing = [index for index in range(len(widths)) if widths[index] < max_widths[index]]
     while free > 0 and growing:
-        narrowest = min(found[index] for index in growing)
+        narrowest = min(widths[index] for index in growing)
         for index in growing:
-            if found[index] == narrowest and free > 0:
-                found[index] += 1
+            if widths[index] == narrowest and free > 0:
+                widths[index] += 1
                 free -= 1
-        growing = [index for index in growing if found[index] < most[index]]
-    return found
+        growing = [index for index in growing if widths[index] < max_widths[index]]
+    return widths

@@ -1,4 +1,4 @@
-"""Times and sizes as people write them."""
+"""Format durations and sizes for users."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ __all__ = ["age", "size"]
 
 
 def age(seconds: float | None) -> str:
-    """How long: `0.4 s`, `12 s`, `5 min`, `2 h 5 min`, `3 d 4 h`."""
+    """Format a duration as `0.4 s`, `12 s`, `5 min`, `2 h 5 min` or `3 d 4 h`."""
     if seconds is None:
         return "-"
     seconds = max(0.0, seconds)
     if seconds < 9.95:
         return f"{seconds:.1f} s"
-    whole = round(seconds)
-    if whole < 120:
-        return f"{whole} s"
-    minutes = whole // 60
+    whole_seconds = round(seconds)
+    if whole_seconds < 120:
+        return f"{whole_seconds} s"
+    minutes = whole_seconds // 60
     if minutes < 60:
         return f"{minutes} min"
     hours, minutes = divmod(minutes, 60)
@@ -23,7 +23,7 @@ def age(seconds: float | None) -> str:
 
 
 def size(count: float | None) -> str:
-    """Bytes with a unit: `812 B`, `38 MB`."""
+    """Format a number of bytes as `812 B` or `38 MB`."""
     if count is None:
         return "-"
     for unit in ("B", "kB", "MB", "GB"):

@@ -76,7 +76,7 @@ class TestErrors:
         command_that(monkeypatch, ModuleNotFoundError("No module named 'lake.cli.commands'", name="lake.cli.commands"))
         assert main(["test", "go"]) == 70
         err = capsys.readouterr().err
-        assert "this is a fault of Edgewater" in err
+        assert "this is a bug in Edgewater" in err
         assert "pip install" not in err
 
     def test_a_fault_is_one_line_that_says_so(
@@ -86,7 +86,7 @@ class TestErrors:
         command_that(monkeypatch, ValueError("a fault"))
         assert main(["test", "go"]) == 70
         assert capsys.readouterr().err == (
-            "edgewater: unexpected error: ValueError: a fault; this is a fault of Edgewater: "
+            "edgewater: unexpected error: ValueError: a fault; this is a bug in Edgewater: "
             "run again with --debug and report it\n"
         )
         for words in (["--debug", "test", "go"], ["test", "go", "--debug"], ["test", "--debug", "go"]):
@@ -101,7 +101,7 @@ class TestErrors:
             (OSError(errno.ENOSPC, "No space", "spool/x"), "spool/x: no space is left on its disk; free some"),
             (OSError(errno.EACCES, "Denied", "/etc/x"), "/etc/x: user "),
             (OSError(errno.EADDRINUSE, "In use", None), "In use: another process listens there; end that one, or give"),
-            (OSError(errno.EFBIG, "Too large", "a"), "a: the largest file that is allowed is reached; raise the limit"),
+            (OSError(errno.EFBIG, "Too large", "a"), "a: the file size limit is reached; raise the limit"),
             (OSError(errno.EXDEV, "Cross-device", "a", None, "b"), "a and b: Cross-device; check the path"),
             (FileNotFoundError(errno.ENOENT, "No such file", "none.py"), "none.py: it does not exist; check the path"),
             (ConnectionRefusedError(errno.ECONNREFUSED, "Refused"), "Refused: nothing listens there; start it"),
@@ -151,7 +151,7 @@ class TestCommands:
     @pytest.mark.parametrize(
         ("word", "told"),
         [("start", "did you mean up?"), ("SQL", "did you mean query?"), ("ps", "did you mean status?"),
-         ("tables", "did you mean lake tables?"), ("stop", "Ctrl-C ends `edgewater up`")],
+         ("tables", "did you mean lake tables?"), ("stop", "stop `edgewater up` with Ctrl-C")],
     )  # fmt: skip
     def test_a_command_of_other_programs(self, word: str, told: str, capsys: pytest.CaptureFixture[str]) -> None:
         """What others call it leads to ours."""
@@ -191,6 +191,13 @@ class TestCommands:
         assert max(map(len, out.splitlines())) <= 80
         assert sorted(name for names in GROUPS.values() for name in names) == sorted(COMMANDS)
         assert all(f"  {name:<13}{text}\n" in out for name, (_, text) in COMMANDS.items())
+
+    def test_health_check_guide_names_existing_commands(self) -> None:
+        commands = re.findall(r"^  (\S+) ?(\S*)  +[A-Z].*\?", help_text(everything=True), re.MULTILINE)
+        assert len(commands) == 10
+        for command, subcommand in commands:
+            assert command in COMMANDS
+            assert not subcommand or subcommand in command_parser(command).subcommands
 
     def test_help_loads_neither_parsers_nor_logging(self) -> None:
         """That is what makes it fast."""
@@ -233,10 +240,11 @@ class TestCommands:
             [sys.executable, "-c", code], check=True, timeout=DEADLINE_S, cwd=ROOT, stdout=subprocess.DEVNULL
         )
 
-    def test_as_a_module(self) -> None:
-        """`python -m edge_agent.cli`, as launchers on devices have it, is the same command."""
+    @pytest.mark.parametrize("module", ["edgewater", "edge_agent.cli"])
+    def test_python_dash_m_runs_the_command_and_returns_its_status(self, module: str) -> None:
+        """Launchers on installed devices start `python -m edge_agent.cli`."""
         done = subprocess.run(
-            [sys.executable, "-m", "edge_agent.cli", "nonsense"],
+            [sys.executable, "-m", module, "nonsense"],
             cwd=ROOT,
             capture_output=True,
             text=True,

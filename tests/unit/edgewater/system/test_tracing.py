@@ -60,7 +60,7 @@ def test_a_device_without_the_extra_says_so_and_goes_on(nobody: str) -> None:
 def test_a_variable_that_is_wrong_stops_no_rows(nobody: str) -> None:
     """It is told, with the reason that OpenTelemetry has."""
     _, logged = _recorded(OTEL_EXPORTER_OTLP_ENDPOINT=nobody, OTEL_BSP_MAX_QUEUE_SIZE="-1")
-    assert "no traces: OpenTelemetry refuses its variables: max_queue_size" in logged
+    assert "no traces: invalid OpenTelemetry variables: max_queue_size" in logged
 
 
 def test_the_id_of_a_trace_never_changes() -> None:
