@@ -1,11 +1,13 @@
-"""Files of readings as loggers, spreadsheets, databases and people save them.
+"""Detect the format of a file of readings (CSV, JSON, spreadsheet or Parquet) and read it.
 
-found = plan_of(path, Options(timezone="Europe/Berlin"))    # reads the whole file once, sends nothing
-if isinstance(found, Question):
-    print(found.text())                                     # two readings of the file fit: the user decides
-else:
-    for batch in read_batches(found, path):                 # columns, with the position behind them
-        ...
+    result = plan_file(path, FileOptions(timezone="Europe/Berlin"))   # reads the whole file and sends nothing
+    if isinstance(result, Question):
+        print(result.text())                      # the file is ambiguous, so the user must choose
+    else:
+        for batch in read_batches(result, path):  # readings by device, and the position to resume from
+            ...
+
+`planner.py` lists the stages of detection.
 """
 
 from .ambiguity import Answer, Question

@@ -1,4 +1,4 @@
-"""What only the user can say about a file: two plans fit it, and a wrong one would give wrong readings silently."""
+"""The question to the user when a file can be read in several ways and a wrong guess would silently give wrong data."""
 
 from __future__ import annotations
 
@@ -8,28 +8,28 @@ __all__ = ["Answer", "Question"]
 
 
 class Answer(msgspec.Struct, frozen=True, kw_only=True):
-    """One of the ways to read the file."""
+    """One possible interpretation of the file."""
 
     option: str
-    """As for a command line: `--date-order dmy`. A word in capitals is for the user to fill in."""
+    """The command-line option that selects it, such as `--date-order dmy`. An uppercase word is a placeholder."""
     field: str
-    """The field of `Options` that it sets; `value` is what to set, empty where the user has to fill it in."""
+    """The field of `FileOptions` to set to `value`. `value` is empty if the user must supply it."""
     value: str = ""
     meaning: str
-    """In a few words: "3 April 2024"."""
+    """A short description of the interpretation, such as "3 April 2024"."""
     rows: tuple[tuple[str, ...], ...] = ()
-    """Some rows as they would be: time, name and value."""
+    """Sample rows (time, name and value) under this interpretation."""
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True):
-    """Nothing may be written before one of `answers` was given with the options."""
+    """An ambiguity in a file. Nothing may be imported until the options select one of `answers`."""
 
     subject: str
-    """What is in doubt, with the cell or line that shows it."""
+    """A description of the ambiguity, with the cell or line that shows it."""
     answers: tuple[Answer, ...]
 
     def text(self) -> str:
-        """For a terminal or a message: the question, and each answer with its option and rows."""
+        """Format the question and each answer with its option and sample rows."""
         lines = [self.subject]
         for answer in self.answers:
             lines.append(f"  {answer.option}    {answer.meaning}")

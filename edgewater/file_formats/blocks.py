@@ -1,4 +1,4 @@
-"""A file's table as columns of texts, block by block: every format looks the same from here on."""
+"""Read any supported file format as blocks of string columns, so that later stages need not know the format."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ __all__ = ["Block", "blocks"]
 
 
 class Block(NamedTuple):
-    """Some rows: `columns[c][r]`, which begins in line `lines[r]`."""
+    """A run of rows, stored by column. Cell `columns[c][r]` belongs to the row that starts on line `lines[r]`."""
 
     columns: list[Sequence[str]]
     lines: Sequence[int]
     bad: list[Rejected]
     row: int
-    """Rows of the file up to its end."""
+    """The number of rows in the file up to the end of this block."""
     line: int
-    """Lines up to its end."""
+    """The number of lines in the file up to the end of this block."""
 
 
 def blocks(
     path: Path, table: Table, after: Position, size: int = CHUNK_ROWS, header: list[str] | None = None
 ) -> Iterator[Block]:
-    """The blocks behind a position. `header`: a list that new fields of JSON objects are added to."""
+    """Return the blocks after position `after`. If `header` is given, new JSON fields are appended to it."""
     if table.format == "csv":
         start = max(after.line, table.first_line - 1)
         content = Content("text", table.packed, table.member, table.extent)
@@ -74,25 +74,28 @@ def _fitted(chunks: Iterator[Chunk], table: Table, row: int) -> Iterator[Block]:
 
 
 def _sorted_out(chunk: Chunk, table: Table, bad: list[Rejected]) -> tuple[list[list[str]], list[int]]:
-    """The rows that have the header's cells. Empty lines, remarks and a footer are passed over, the others are bad."""
+    """Return the rows, padded or trimmed to the header's width, with their line numbers.
+
+    Blank lines, comments and the footer are skipped. Other rows of the wrong width are appended to `bad`.
+    """
     width = len(table.header)
-    cells_wanted = 2 * width - 1 if table.pairs else width
+    expected_cells = 2 * width - 1 if table.pairs else width
     rows, lines = [], []
     for row, line in zip(chunk.rows, chunk.lines, strict=True):
         size = len(row)
-        if size != cells_wanted:
+        if size != expected_cells:
             if not any(cell.strip() for cell in row):
                 continue
-            if size > cells_wanted and not any(cell.strip() for cell in row[cells_wanted:]):
-                row = row[:cells_wanted]  # noqa: PLW2901 - the same row without its empty end
-            elif table.least <= size < cells_wanted and not table.pairs:
-                row = row + [""] * (cells_wanted - size)  # noqa: PLW2901 - the same row
+            if size > expected_cells and not any(cell.strip() for cell in row[expected_cells:]):
+                row = row[:expected_cells]  # noqa: PLW2901 - the same row without its empty end
+            elif table.least <= size < expected_cells and not table.pairs:
+                row = row + [""] * (expected_cells - size)  # noqa: PLW2901 - the same row
             elif table.comments and is_comment(row):
                 continue
             else:
                 if not (size == 1 and table.footer_line and line >= table.footer_line):
-                    wanted = f"{cells_wanted} are wanted" if table.pairs else f"the header has {width}"
-                    bad.append(Rejected(line, _joined(row, table), f"{size} cells; {wanted}"))
+                    expectation = f"{expected_cells} are wanted" if table.pairs else f"the header has {width}"
+                    bad.append(Rejected(line, _joined(row, table), f"{size} cells; {expectation}"))
                 continue
         elif table.comments and is_comment(row):
             continue
@@ -115,25 +118,25 @@ def _excel_chunks(path: Path, table: Table, after: Position, size: int) -> Itera
     line = max(after.line, table.first_line - 1)
     for _ in islice(rows, line):
         pass
-    while found := list(islice(rows, size)):
-        yield Chunk(found, range(line + 1, line + 1 + len(found)), [], line + 1 + len(found))
-        line += len(found)
+    while chunk_rows := list(islice(rows, size)):
+        yield Chunk(chunk_rows, range(line + 1, line + 1 + len(chunk_rows)), [], line + 1 + len(chunk_rows))
+        line += len(chunk_rows)
 
 
 def _of_parquet(path: Path, after: int, size: int) -> Iterator[Block]:
-    for at, columns in parquet_chunks(path, after, size):
-        if at >= 0:
-            end = at + len(columns[0])
-            yield Block(list(columns), range(at + 1, end + 1), [], end, end)
+    for start, columns in parquet_chunks(path, after, size):
+        if start >= 0:
+            end = start + len(columns[0])
+            yield Block(list(columns), range(start + 1, end + 1), [], end, end)
 
 
 def _of_json(path: Path, table: Table, after: int, size: int, header: list[str] | None) -> Iterator[Block]:
     names = list(table.header) if header is None else header
-    known = set(names)
+    seen_names = set(names)
     row = 0
     content = Content("text", table.packed, table.member, table.extent)
     for values, last_line in json_chunks(path, content, table.encoding, size):
-        found: list[dict[str, str]] = []
+        records: list[dict[str, str]] = []
         lines: list[int] = []
         bad: list[Rejected] = []
         for line, value in values:
@@ -143,19 +146,19 @@ def _of_json(path: Path, table: Table, after: int, size: int, header: list[str] 
             row += len(rows) or 1
             if row <= after:
                 continue
-            for each in rows:
-                flat = flattened(each)
-                found.append(flat)
+            for record in rows:
+                flat = flattened(record)
+                records.append(flat)
                 lines.append(line)
-                if not known.issuperset(flat):
-                    new = [name for name in flat if name not in known]
+                if not seen_names.issuperset(flat):
+                    new = [name for name in flat if name not in seen_names]
                     if header is None:
                         bad.append(Rejected(line, str(new), "fields that no row had when the file was planned"))
                         continue
                     header += new
-                    known.update(new)
+                    seen_names.update(new)
                     if len(header) > KEYS_MAX:
                         raise StopError(f"{path} has more than {KEYS_MAX} fields; is it a table?")
-        if found or bad:
-            columns: list[Sequence[str]] = [[each.get(name, "") for each in found] for name in names]
+        if records or bad:
+            columns: list[Sequence[str]] = [[record.get(name, "") for record in records] for name in names]
             yield Block(columns, lines, bad, row, last_line)

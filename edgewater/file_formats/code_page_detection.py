@@ -1,4 +1,7 @@
-"""In which code page bytes are words, judged by how letters follow each other in the languages of each."""
+"""Guess the legacy code page of some words by scoring each decoding against the letter n-grams of its languages.
+
+All scores are costs: the lower the cost, the more likely the decoding.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,11 @@ from typing import NamedTuple
 __all__ = ["BY_CHARACTER", "TABLE", "UNSEEN", "Reading", "readings"]
 
 TABLE = Path(__file__).with_name("letter_frequencies.xz")
-"""Written by tools/letter_frequencies.py: a language, how many letters, how rare they are, and those that are
-so rare. Counted
-in the words of wordfreq (Robyn Speer, CC BY-SA 4.0) and of Debian's dictionaries."""
+"""The n-gram costs, written by tools/letter_frequencies.py. Each line has a language, n, a cost and the n-grams with
+that cost.
+
+They were counted in the words of wordfreq (Robyn Speer, CC BY-SA 4.0) and of Debian's dictionaries.
+"""
 BY_CHARACTER = frozenset({"ja", "ko", "zh", "zh-tw"})
 _WEST = "ca da de es fi fo fr is it nb nl pt sv"
 _CENTRAL = "cs hu pl ro sh sk sl"
@@ -43,7 +48,7 @@ _PAGES = {
     "cp866": (8, "bg ru uk"),
     "mac_roman": (8, _WEST),
 }
-"""How rare files in the code pages of Windows, DOS, old Macs and Unix are, and the languages written in them."""
+"""For each Windows, DOS, Mac and Unix code page, a cost for how rare it is, and the languages written in it."""
 _MISSING = 16
 UNSEEN = 2
 _MISSING_CHARACTER = 30
@@ -57,11 +62,11 @@ _UNITS = re.compile(
     r"(?<![^\W\d_])°(?![^\W\d_]{2})|(?<=m)[²³](?![^\W\d_])|(?<!\w)[Ø±€\u2013](?!\w)"
     r"|(?<![^\W\d_])µ(?=([gSmMVWALls]|mol|Sv|bar)(?![^\W\d_]))"
 )
-"""What files of readings are full of."""
+"""Unit symbols, which are common in files of readings and are scored separately from words."""
 
 
 class Reading(NamedTuple):
-    """What the words are in one code page, and how unlike words of its languages."""
+    """The words decoded with one code page. `strangeness` is the cost of that decoding."""
 
     strangeness: int
     page: str
@@ -69,17 +74,17 @@ class Reading(NamedTuple):
 
 
 def readings(words: list[bytes]) -> list[Reading]:
-    """The words in each code page that has all their bytes, likeliest first; each text once."""
+    """Decode the words with every code page that can, and return the distinct results, most likely first."""
     data = b" ".join(words)
-    found: dict[str, Reading] = {}
+    by_text: dict[str, Reading] = {}
     for page, (rarity, languages) in _PAGES.items():
         try:
             text = data.decode(page)
         except UnicodeDecodeError:
             continue
-        reading = Reading(rarity + _strangeness(text, languages.split()), page, text)
-        found[text] = min(reading, found.get(text, reading))
-    return sorted(found.values())
+        decoding = Reading(rarity + _strangeness(text, languages.split()), page, text)
+        by_text[text] = min(decoding, by_text.get(text, decoding))
+    return sorted(by_text.values())
 
 
 def _strangeness(text: str, languages: list[str]) -> int:
@@ -91,44 +96,51 @@ def _strangeness(text: str, languages: list[str]) -> int:
 
 
 def _odd_case(word: str) -> int:
-    """Names begin with a capital letter and have no other, or have only such."""
+    """Return a cost for unusual capitalization. Names are expected to be capitalized or all uppercase."""
     if word.isupper():
         return 0
-    beyond, plain = [letter for letter in word[1:] if letter > "\x7f"], [letter for letter in word if letter < "\x7f"]
-    mixed = any(map(str.isupper, beyond)) or (len(plain) > 1 and "".join(plain).isupper())
+    non_ascii, ascii_letters = (
+        [letter for letter in word[1:] if letter > "\x7f"],
+        [letter for letter in word if letter < "\x7f"],
+    )
+    mixed = any(map(str.isupper, non_ascii)) or (len(ascii_letters) > 1 and "".join(ascii_letters).isupper())
     return _SMALL_FIRST * ("\x7f" < word[0].lower() == word[0]) + _CAPITAL_WITHIN * mixed
 
 
 def _small(word: str) -> str:
-    """In small letters; the small I of Turkish has no dot."""
+    """Lowercase a word, handling the dotted and dotless I of Turkish."""
     word = word.replace("\u0130", "i")
     return (word.replace("I", "\u0131") if "\u0131" in word else word).lower()
 
 
-def _missing_character(each: str) -> int:
-    """Latin letters stand among Chinese ones, signs do not."""
-    if each < "\x7f":
+def _missing_character(character: str) -> int:
+    """Return the cost of a character that a CJK table lacks. Latin letters are plausible there, but symbols are not."""
+    if character < "\x7f":
         return _LETTER_AMONG_CHARACTERS
-    return _MISSING if each < "\u0250" else _MISSING_CHARACTER if each.isalpha() else 2 * _MISSING_CHARACTER
+    return _MISSING if character < "\u0250" else _MISSING_CHARACTER if character.isalpha() else 2 * _MISSING_CHARACTER
 
 
 def _in_language(word: str, language: str) -> int:
     table = _table()[language]
     if language in BY_CHARACTER:
-        return sum(table.get(each, _missing_character(each)) for each in word)
-    ended = f"_{word}_"
-    found = table.get(ended[:2], _MISSING)
-    for at in range(2, len(ended)):
-        rare = table.get(ended[at - 2 : at + 1])
-        found += min(_MISSING, table.get(ended[at - 1 : at + 1], _MISSING) + UNSEEN) if rare is None else rare
-    return found
+        return sum(table.get(character, _missing_character(character)) for character in word)
+    padded = f"_{word}_"
+    cost = table.get(padded[:2], _MISSING)
+    for index in range(2, len(padded)):
+        trigram_cost = table.get(padded[index - 2 : index + 1])
+        cost += (
+            min(_MISSING, table.get(padded[index - 1 : index + 1], _MISSING) + UNSEEN)
+            if trigram_cost is None
+            else trigram_cost
+        )
+    return cost
 
 
 @functools.cache
 def _table() -> dict[str, dict[str, int]]:
-    found: dict[str, dict[str, int]] = {}
+    tables: dict[str, dict[str, int]] = {}
     for line in lzma.decompress(TABLE.read_bytes()).decode().splitlines():
         language, size, level, letters = line.split(" ")
-        table = found.setdefault(language, {})
-        table.update((letters[at : at + int(size)], int(level)) for at in range(0, len(letters), int(size)))
-    return found
+        table = tables.setdefault(language, {})
+        table.update((letters[start : start + int(size)], int(level)) for start in range(0, len(letters), int(size)))
+    return tables

@@ -1,4 +1,7 @@
-"""What all rows of a file show about its columns: how their cells are spelled, and which dates decide an order."""
+"""Profile every column of a file: the patterns of its cells, and the date orders that its dates allow.
+
+A "shape" is the pattern of a cell, with every digit replaced by 9 (see `number_formats.py`).
+"""
 
 from __future__ import annotations
 
@@ -28,45 +31,44 @@ _OPEN_DATE = re.compile(r"\s*(\d{1,2}([-/.])\s?\d{1,2}\2\s?(?:\d{4}|\d{1,2}))(?!
 
 @dataclass(slots=True)
 class ColumnSurvey:
-    """One column. `shapes`: shape -> how many cells; `examples`: shape -> (cell, line)."""
+    """The statistics of one column. `shapes` counts the cells of each shape; `examples` has a (cell, line) for each."""
 
     shapes: Counter[str] = field(default_factory=Counter)
     examples: dict[str, tuple[str, int]] = field(default_factory=dict)
     distinct: set[str] = field(default_factory=set)
-    """Its texts, up to DISTINCT_MAX of them."""
+    """A sample of distinct cells. It stops growing once it has DISTINCT_MAX."""
     leading_zero: bool = False
-    """Whether a cell as 0.250 shows that its mark is the decimal sign."""
+    """Whether there is a cell such as 0.250, which proves that its separator is the decimal one."""
     trailing_zero: bool = False
-    """Whether there is one as 1.250."""
+    """Whether there is a cell such as 1.250."""
     nines: Counter[str] = field(default_factory=Counter)
-    """How often there is -999, -9999 and so on, which may mean a missing value."""
+    """The counts of -999, -9999 and so on, which may mark missing values."""
     large_negative: str = ""
-    """Another cell of that size, as -150."""
+    """Another negative number of that magnitude, such as -150."""
     other_cells: int = 0
-    """Cells of further shapes than SHAPES_MAX."""
+    """The number of cells whose shapes were not recorded because SHAPES_MAX was reached."""
 
     def add(self, cells: Sequence[str], lines: Sequence[int]) -> None:
-        """Take in some more cells."""
-        counted = shapes_counted(cells)
-        new = counted.keys() - self.examples.keys()
+        shape_counts = shapes_counted(cells)
+        new = shape_counts.keys() - self.examples.keys()
         if new and len(self.examples) + len(new) > SHAPES_MAX:
-            self.other_cells += sum(counted.pop(shape) for shape in new)
+            self.other_cells += sum(shape_counts.pop(shape) for shape in new)
             new = set()
-        self.shapes.update(counted)
+        self.shapes.update(shape_counts)
         if new:
-            wanted = set(new)
+            without_example = set(new)
             for cell, line, shape in zip(cells, lines, map(shape_of, cells), strict=True):
-                if shape in wanted:
+                if shape in without_example:
                     self.examples[shape] = (cell, line)
-                    wanted.discard(shape)
-                    if not wanted:
+                    without_example.discard(shape)
+                    if not without_example:
                         break
         if len(self.distinct) < DISTINCT_MAX:
             self.distinct.update(itertools.islice(dict.fromkeys(cells), DISTINCT_MAX))
-        if any(map(_LARGE_NEGATIVE.fullmatch, counted)):
+        if any(map(_LARGE_NEGATIVE.fullmatch, shape_counts)):
             self._look_at_nines(cells)
         if not (self.leading_zero and self.trailing_zero) and not marks_of(self.shapes).proven:
-            self._look_at_zeros(cells, counted)
+            self._look_at_zeros(cells, shape_counts)
 
     def _look_at_nines(self, cells: Sequence[str]) -> None:
         for cell, count in Counter(cells).items():
@@ -76,13 +78,13 @@ class ColumnSurvey:
             elif not self.large_negative and _LARGE_NEGATIVE.fullmatch(shape_of(text)):
                 self.large_negative = text
 
-    def _look_at_zeros(self, cells: Sequence[str], counted: Counter[str]) -> None:
-        if any(UNDECIDED.fullmatch(unit_of(shape.strip())[0]) for shape in counted):
+    def _look_at_zeros(self, cells: Sequence[str], shape_counts: Counter[str]) -> None:
+        if any(UNDECIDED.fullmatch(unit_of(shape.strip())[0]) for shape in shape_counts):
             for cell in set(cells):
-                found = _UNDECIDED_CELL.match(cell)
-                if found is not None:
-                    self.leading_zero |= found[1][0] == "0"
-                    self.trailing_zero |= found[2][-1] == "0"
+                match = _UNDECIDED_CELL.match(cell)
+                if match is not None:
+                    self.leading_zero |= match[1][0] == "0"
+                    self.trailing_zero |= match[2][-1] == "0"
 
 
 _LARGE_NEGATIVE = re.compile(r"\s*-9{3,}([.,]9+)?\s*")
@@ -92,28 +94,29 @@ _UNDECIDED_CELL = re.compile(r"\s*[+-]?(\d{1,3})[.,](\d{3})(?!\d)")
 
 @dataclass(slots=True)
 class Dates:
-    """The dates of a column that do not say their order themselves."""
+    """The statistics of a column's ambiguous dates, such as 03/04/2024."""
 
     failures: Counter[str] = field(default_factory=Counter)
-    """Order -> dates that it cannot be."""
+    """For each date order, the number of dates that are invalid in it."""
     known: set[str] = field(default_factory=set)
     example: tuple[str, int] = ("", 0)
     changes: list[tuple[list[str], list[str], list[str]]] = field(default_factory=list)
-    """Where a new date begins: the last two rows of the old one, and the first of the new one."""
+    """Samples from where the date changes: the last two rows of the old date and the first row of the new one."""
 
     def add(self, index: int, block: Block) -> None:
-        """Take in some more rows."""
         cells = block.columns[index]
-        ends = {cell[:10]: at for at, cell in enumerate(cells)}
-        for at in ends.values():
-            match = _OPEN_DATE.match(cells[at])
+        last_rows = {cell[:10]: last_row for last_row, cell in enumerate(cells)}
+        for last_row in last_rows.values():
+            match = _OPEN_DATE.match(cells[last_row])
             if match is None:
                 continue
             if match[1] not in self.known:
                 self._add_date(match)
-                self.example = self.example if self.example[1] else (cells[at], block.lines[at])
-            if len(self.changes) < _CHANGES_MAX and 0 < at < len(cells) - 1:
-                before, last, after = ([column[row] for column in block.columns] for row in (at - 1, at, at + 1))
+                self.example = self.example if self.example[1] else (cells[last_row], block.lines[last_row])
+            if len(self.changes) < _CHANGES_MAX and 0 < last_row < len(cells) - 1:
+                before, last, after = (
+                    [column[row] for column in block.columns] for row in (last_row - 1, last_row, last_row + 1)
+                )
                 if not after[index].startswith(match[0]):
                     self.changes.append((before, last, after))
 
@@ -126,40 +129,40 @@ class Dates:
             except ValueError:
                 self.failures[order] += 1
             else:
-                # 03/04/2024 has its year last: ymd is no way to read it.
+                # 03/04/2024 ends with its year, so it cannot be ymd.
                 self.failures[order] += order == "ymd" and len(match[1].rpartition(match[2])[2]) > 2
 
     @property
     def orders(self) -> list[str]:
-        """The orders that fit most dates; several where none of the dates decides."""
-        least = min(self.failures[order] for order in ORDERS)
-        return [order for order in ORDERS if self.failures[order] == least]
+        """The date orders that fit the most dates. There are several if no date settles the question."""
+        fewest_failures = min(self.failures[order] for order in ORDERS)
+        return [order for order in ORDERS if self.failures[order] == fewest_failures]
 
 
 @dataclass(slots=True)
 class Survey:
-    """What was found in a whole file."""
+    """The statistics of a whole file."""
 
     table: Table
     columns: list[ColumnSurvey]
     dates: dict[int, Dates]
     head: Block
-    """The first rows, to show and to try things on."""
+    """The first block of rows, for samples and trial parsing."""
     rows: int = 0
     bad: list[Rejected] = field(default_factory=list)
-    """The first lines that are no rows."""
+    """The first malformed lines."""
     bad_count: int = 0
     file: str = ""
-    """Its path, for messages."""
+    """The file's path, for messages."""
     last_line: int = 0
-    """Line of the last row."""
+    """The line number of the last row."""
 
 
-def surveyed(path: Path, table: Table, each: Callable[[Survey, Block], None]) -> Survey:
-    """Read the whole file once; `each` is given what was found so far, and the rows found last."""
+def surveyed(path: Path, table: Table, on_block: Callable[[Survey, Block], None]) -> Survey:
+    """Read the whole file once and return its profile. Call `on_block` with the profile so far and each block."""
     header = list(table.header)
     columns = [ColumnSurvey() for _ in header]
-    found: Survey | None = None
+    profile: Survey | None = None
     dates: dict[int, Dates] = {}
     for block in blocks(path, table, Position(), header=header if table.format == "json" else None):
         columns += [ColumnSurvey() for _ in header[len(columns) :]]
@@ -168,19 +171,19 @@ def surveyed(path: Path, table: Table, each: Callable[[Survey, Block], None]) ->
                 columns[index].add(cells, block.lines)
                 if index in dates or any(map(_OPEN_DATE.match, columns[index].shapes)):
                     dates.setdefault(index, Dates()).add(index, block)
-        if found is None and block.lines:
+        if profile is None and block.lines:
             named = msgspec.structs.replace(table, header=tuple(header))
-            found = Survey(named, columns, dates, block, file=str(path))
-        if found is not None:
-            found.rows += len(block.lines)
-            found.bad_count += len(block.bad)
-            found.bad += block.bad[: 100 - len(found.bad)]
-            found.last_line = block.lines[-1] if block.lines else found.last_line
-            each(found, block)
-    if found is None:
+            profile = Survey(named, columns, dates, block, file=str(path))
+        if profile is not None:
+            profile.rows += len(block.lines)
+            profile.bad_count += len(block.bad)
+            profile.bad += block.bad[: 100 - len(profile.bad)]
+            profile.last_line = block.lines[-1] if block.lines else profile.last_line
+            on_block(profile, block)
+    if profile is None:
         return Survey(table, columns, dates, Block([()] * len(header), (), [], 0, 0), file=str(path))
-    if len(header) > len(found.head.columns):
-        empty = [[""] * len(found.head.lines)] * (len(header) - len(found.head.columns))
-        found.head = found.head._replace(columns=[*found.head.columns, *empty])
-    found.table = msgspec.structs.replace(table, header=tuple(header))
-    return found
+    if len(header) > len(profile.head.columns):
+        empty = [[""] * len(profile.head.lines)] * (len(header) - len(profile.head.columns))
+        profile.head = profile.head._replace(columns=[*profile.head.columns, *empty])
+    profile.table = msgspec.structs.replace(table, header=tuple(header))
+    return profile

@@ -1,4 +1,4 @@
-"""The columns of a surveyed file, with what the shapes of their cells mean, and what the user has said about them."""
+"""Classify the cells of each profiled column (numbers, times, on/off words), and look up columns by name."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ NAMES_OF_THINGS = re.compile(
     r"(?<![a-z])id(?![a-z])|station|sensor|device|gerät|geraet|node|meter|zähler|address|location|room|raum|site|serial",
     re.IGNORECASE,
 )
-"""Of columns that say which of several things a row is about."""
+"""Matches the names of columns that identify a device, station or location."""
 
 
 SWITCHES = frozenset({"on", "off", "true", "false", "yes", "no"})
 
 
-class Doubt(Exception):  # noqa: N818 - no error: the user is asked
-    """Two plans fit; `survey` is there when the answers can be shown on it."""
+class Doubt(Exception):  # noqa: N818 - it becomes a question to the user
+    """The file can be read in several ways. If `survey` is set, it can provide sample rows for each answer."""
 
     def __init__(self, subject: str, answers: Sequence[Answer], survey: Survey | None = None) -> None:
         super().__init__(subject)
@@ -40,7 +40,7 @@ class Doubt(Exception):  # noqa: N818 - no error: the user is asked
 
 
 class Column:
-    """A column with what its shapes mean."""
+    """A column with its counts of non-empty cells, numbers and each kind of time."""
 
     def __init__(self, index: int, name: str, survey: ColumnSurvey) -> None:
         self.index = index
@@ -51,7 +51,7 @@ class Column:
         self.open = False
         self.numbers = 0
         self.switches = 0
-        """Cells as on and off, which are numbers, too."""
+        """The number of cells such as on and off, which also become numbers."""
         for shape, count in survey.shapes.items():
             text = shape.strip()
             if not text or text.lower() in MISSING or survey.examples[shape][0].strip() == name:
@@ -66,17 +66,17 @@ class Column:
             self.open |= kind.open
 
     def is_kind(self, *kinds: str) -> bool:
-        """Whether its cells are of these kinds of time, but for some that are damaged."""
+        """Return True if the cells are times of these kinds, allowing for a few damaged ones."""
         return self._are_most(sum(self.kinds[kind] for kind in kinds))
 
     @property
     def is_numeric(self) -> bool:
-        """Whether its cells are numbers, but for some that are damaged."""
+        """Whether the cells are numbers, allowing for a few damaged ones."""
         return not self.has_times and self._are_most(self.numbers)
 
     @property
     def has_times(self) -> bool:
-        """Whether any of its cells is a time that is no plain number."""
+        """Whether any cell is a date or time other than a plain number."""
         return self.kinds.total() > self.kinds[""]
 
     def _are_most(self, count: int) -> bool:
@@ -86,17 +86,17 @@ class Column:
 
     @property
     def examples(self) -> list[str]:
-        """A cell of each shape."""
+        """One cell of each shape."""
         return [cell.strip() for cell, _ in self.survey.examples.values() if cell.strip().lower() not in MISSING | {""}]
 
     @property
     def number_examples(self) -> list[str]:
-        """Those of them that are numbers."""
+        """The examples that are numbers."""
         return [cell for cell in self.examples if is_number(shape_of(cell))]
 
 
 class Columns:
-    """All of them; `notes` grows with each decision that is worth a line."""
+    """All columns of a file, with the user's options. Decisions to show to the user are appended to `notes`."""
 
     def __init__(self, survey: Survey, options: Options, notes: list[str]) -> None:
         self.survey = survey
@@ -104,16 +104,19 @@ class Columns:
         self.notes = notes
         self.names = _named(survey)
         self.all = [
-            Column(index, name, each) for index, (name, each) in enumerate(zip(self.names, survey.columns, strict=True))
+            Column(index, name, profile)
+            for index, (name, profile) in enumerate(zip(self.names, survey.columns, strict=True))
         ]
 
     def index(self, name: str, option: str) -> int:
-        """Where the column is that an option names; SettingsError names the nearest one."""
+        """Return the index of the column that an option names. Raise SettingsError, with the closest name, if none has
+        it.
+        """
         header = list(self.survey.table.header) or self.names
-        for known in (self.names, header):
-            if name in known:
-                return known.index(name)
-        lowered = [each.lower().strip() for each in self.names]
+        for candidates in (self.names, header):
+            if name in candidates:
+                return candidates.index(name)
+        lowered = [column_name.lower().strip() for column_name in self.names]
         if lowered.count(name.lower().strip()) == 1:
             return lowered.index(name.lower().strip())
         raise SettingsError(
@@ -121,33 +124,33 @@ class Columns:
         )
 
     def cells(self, column: Column) -> list[str]:
-        """The first of its cells that are not empty."""
+        """Return the column's non-missing cells from the first 1000 rows."""
         cells = self.survey.head.columns[column.index]
         return [cell.strip() for cell in cells[:1000] if cell.strip().lower() not in MISSING | {""}]
 
     def numbers(self, column: Column) -> list[str]:
-        """Those of them that are numbers."""
+        """Return those of the column's first cells that are numbers."""
         return [cell for cell in self.cells(column) if is_number(shape_of(cell))]
 
 
-def _named(survey: Survey) -> list[str]:
-    """A name for each column: "Temp 2" for the second Temp, "column 3" for one without."""
-    header = [*survey.table.header]
-    header += [""] * (len(survey.columns) - len(header))
+def _named(profile: Survey) -> list[str]:
+    """Return a unique name for each column: "Temp 2" for a second Temp, and "column 3" for an unnamed one."""
+    header = [*profile.table.header]
+    header += [""] * (len(profile.columns) - len(header))
     names: list[str] = []
-    taken = set(header)
-    for at, name in enumerate(header, start=1):
-        wanted = name or f"column {at}"
+    header_names = set(header)
+    for number, name in enumerate(header, start=1):
+        unique_name = name or f"column {number}"
         count = 2
-        while wanted in names:
-            wanted = f"{name} {count}"
+        while unique_name in names:
+            unique_name = f"{name} {count}"
             count += 1
-            if wanted in taken:
-                wanted = names[0]
-        names.append(wanted)
+            if unique_name in header_names:
+                unique_name = names[0]
+        names.append(unique_name)
     return names
 
 
 def is_float(cell: str) -> bool:
-    """Whether a cell is a plain number, with one mark at most."""
+    """Return True if the cell is a plain number with at most one separator."""
     return re.fullmatch(r"[+-]?\d+([.,]\d*)?([eE][+-]?\d+)?", cell) is not None

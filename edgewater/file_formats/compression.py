@@ -1,4 +1,4 @@
-"""A file's bytes: what they are packed in, and what kind of file they are."""
+"""Detect a file's type and compression from its first bytes, and open it decompressed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from edgewater.errors import StopError
 __all__ = ["DAMAGED", "Content", "content_of", "damage_told", "opened", "text_of"]
 
 DAMAGED = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
-"""What reading a packed file raises when its bytes are not what they should be."""
+"""The exceptions that reading a corrupt compressed file can raise."""
 _CHUNK_BYTES = limits.MIB
 _START_BYTES = 512
 _PACKED = {
@@ -45,23 +45,23 @@ _REFUSED = {
 
 
 class Content(NamedTuple):
-    """`kind`: text, excel or parquet; `member` is the file inside a ZIP."""
+    """A file's type: `kind` is text, excel or parquet, `packed` the compression, `member` the file in a ZIP."""
 
     kind: str
     packed: str = ""
     member: str = ""
     extent: int = 0
-    """So many bytes are read of a file that may just grow; 0: all."""
+    """The number of bytes to read from a file that may still be growing, or 0 for all."""
 
 
 def content_of(path: Path) -> Content:
-    """What kind of file it is, by its first bytes, never by its name. StopError for what holds no table."""
+    """Detect the file's type from its first bytes, never from its name. Raise StopError if it is unsupported."""
     try:
         mode = path.stat()
         if stat.S_ISDIR(mode.st_mode):
             raise StopError(f"{path} is a directory; name the files in it")
         if not stat.S_ISREG(mode.st_mode):
-            raise StopError(f"{path} is no regular file; save it to a file first, since it is read more than once")
+            raise StopError(f"{path} is not a regular file; save it to a file first, since it is read more than once")
         with path.open("rb") as file:
             start = file.read(_START_BYTES)
     except FileNotFoundError:
@@ -79,25 +79,25 @@ def content_of(path: Path) -> Content:
     packed = next((name for magic, name in _PACKED.items() if start.startswith(magic)), "")
     _refuse(path, start)
     if packed:
-        found = Content("text", packed)
-        with opened(path, found) as file, damage_told(path):
+        content = Content("text", packed)
+        with opened(path, content) as file, damage_told(path):
             _refuse(path, file.read(_START_BYTES))
-        return found
+        return content
     return Content("text")
 
 
 def _refuse(path: Path, start: bytes) -> None:
     if start[257:262] == b"ustar":
         raise StopError(f"file {path} is a tar archive; unpack it first (tar xf FILE) and import its folder")
-    for magic, what in _REFUSED.items():
+    for magic, description in _REFUSED.items():
         if start.startswith(magic):
-            raise StopError(f"file {path} is {what}")
+            raise StopError(f"file {path} is {description}")
 
 
 def _of_zip(path: Path) -> Content:
     with damage_told(path), zipfile.ZipFile(path) as archive:
-        names = [each.filename for each in archive.infolist() if not each.is_dir()]
-        # What macOS adds is no file of the user's.
+        names = [entry.filename for entry in archive.infolist() if not entry.is_dir()]
+        # Ignore the metadata files that macOS adds.
         names = [name for name in names if not name.startswith("__MACOSX/") and not name.endswith(".DS_Store")]
     if any(name.startswith("xl/") for name in names) or "content.xml" in names:
         return Content("excel")
@@ -108,18 +108,18 @@ def _of_zip(path: Path) -> Content:
 
 @contextlib.contextmanager
 def damage_told(path: Path) -> Iterator[None]:
-    """Damage as a StopError that says so."""
+    """Convert decompression and read errors in the block to StopError."""
     try:
         yield
-    except RuntimeError as error:  # zipfile, for a file with a password
+    except RuntimeError as error:  # zipfile raises this for a password-protected file.
         raise StopError(f"file {path} cannot be unpacked: {error}") from None
     except DAMAGED as error:
-        raise StopError(f"file {path} is damaged: {error}; get it anew") from None
+        raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
 
 
 @contextlib.contextmanager
 def opened(path: Path, content: Content) -> Iterator[IO[bytes]]:
-    """Its bytes, unpacked."""
+    """Open the file as a stream of decompressed bytes."""
     with contextlib.ExitStack() as stack:
         with damage_told(path):
             if content.packed == "zip":
@@ -136,7 +136,7 @@ def opened(path: Path, content: Content) -> Iterator[IO[bytes]]:
 
 
 class _Beginning(io.RawIOBase):
-    """The first bytes of a file."""
+    """A reader for the first `size` bytes of a file."""
 
     def __init__(self, file: IO[bytes], size: int) -> None:
         self._file = file
@@ -157,17 +157,17 @@ def _by_arrow(packed: str, path: Path) -> Any:
         arrow = importlib.import_module("pyarrow")
     except ImportError:
         raise StopError(
-            f"file {path} is packed with {packed}, which needs another library: pip install 'edgewater[import]'; or "
-            "unpack it first"
+            f"file {path} is compressed with {packed}, which needs another library: pip install 'edgewater[import]'; "
+            "or unpack it first"
         ) from None
     return arrow.input_stream(str(path), compression=packed)
 
 
 def _no_text(error: UnicodeError) -> tuple[str, int]:
-    """Python's surrogateescape, which raises at bytes below 0x80: half a character at the end of UTF-16 is one."""
+    """Handle errors like surrogateescape, but also accept bytes below 0x80, which occur in truncated UTF-16."""
     assert isinstance(error, UnicodeDecodeError)
     data = error.object[error.start : error.end]
-    return "".join(chr(0xDC00 + each) if each >= 0x80 else "\ufffd" for each in data), error.end
+    return "".join(chr(0xDC00 + byte) if byte >= 0x80 else "\ufffd" for byte in data), error.end
 
 
 codecs.register_error("edgewater-no-text", _no_text)
@@ -175,6 +175,6 @@ codecs.register_error("edgewater-no-text", _no_text)
 
 @contextlib.contextmanager
 def text_of(path: Path, content: Content, encoding: str) -> Iterator[io.TextIOWrapper]:
-    """Its text; line ends stay as they are, and bytes that are no text become lone surrogates."""
+    """Open the file as text. Line endings are preserved, and undecodable bytes become lone surrogates."""
     with opened(path, content) as file:
         yield io.TextIOWrapper(io.BufferedReader(file, _CHUNK_BYTES), encoding, "edgewater-no-text", newline="")  # type: ignore[type-var]

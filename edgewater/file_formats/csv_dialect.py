@@ -1,6 +1,6 @@
-"""Where a table begins in a file of text, what separates its cells, and which line names its columns.
+"""Detect the delimiter, the header and the first data row of a table in a text file or sheet.
 
-Decided from the first rows; the whole file is then read by it, and rows that do not fit are told one by one.
+Detection uses only the first rows. Later rows that do not match are rejected individually.
 """
 
 from __future__ import annotations
@@ -28,31 +28,31 @@ _TIME_NAME = re.compile(
     re.IGNORECASE,
 )
 _DATE_PATTERN = re.compile(r"[dMy]{1,4}[-/.][dMy]{1,4}[-/.][dMy]{1,4}.*|HH:mm.*", re.IGNORECASE)
-"""As SMA's inverters name the form of their dates in the last line of the header."""
+"""Matches the date format that SMA inverters declare in the last line of their header."""
 _KINDS_OF_VALUE = frozenset(
     ["counter", "analog", "avg", "smp", "min", "max", "tot", "std", "wvc", "ts", "rn", "sum", "inst", "mean"]
 )
 
 
 class Layout(NamedTuple):
-    """Rows from `first` on (index into those given) have `width` cells for the columns `names`."""
+    """A candidate table: the rows from index `first` on have `width` cells for the columns `names`."""
 
     names: tuple[str, ...]
     units: tuple[str, ...]
     first: int
     width: int
     pairs: bool = False
-    """Whether a decimal comma that nobody quoted makes two cells of each value."""
+    """Whether an unquoted decimal comma splits each value into two cells."""
     comments: bool = False
     date_pattern: str = ""
     score: tuple[float, ...] = ()
     trouble: str = ""
-    """Why the header does not fit the rows."""
+    """An explanation if the header does not match the rows."""
 
 
 @functools.lru_cache(maxsize=65_536)
 def value_kind(cell: str) -> str:
-    """time, number, missing or word."""
+    """Return "time", "number", "missing" or "word"."""
     text = cell.strip()
     if not text or text.lower() in MISSING:
         return "missing"
@@ -62,12 +62,12 @@ def value_kind(cell: str) -> str:
 
 
 def is_time_name(name: str) -> bool:
-    """Whether a column of that name is likely to hold times."""
+    """Return True if a column with this name is likely to hold times."""
     return _TIME_NAME.search(name) is not None
 
 
 def is_comment(row: Sequence[str]) -> bool:
-    """Whether a line is a remark: `# station 12`, but not a column named #."""
+    """Return True for a comment such as `# station 12`, but not for a column named #."""
     first = row[0].lstrip() if row else ""
     return first.startswith(("#", "//")) and first.strip() != "#"
 
@@ -77,37 +77,37 @@ def _blank(row: Sequence[str]) -> bool:
 
 
 def layout_of_text(lines: Sequence[str], delimiter: str) -> tuple[Dialect, Layout] | None:
-    """The dialect in which the lines make the clearest table, and that table."""
+    """Return the dialect that gives the best-scoring table, with that table's layout, or None if none gives a table."""
     skipped = 0
     while skipped < len(lines) and not lines[skipped].strip():
         skipped += 1
-    told = re.fullmatch(r'"?sep=(.)"?\s*', lines[skipped]) if skipped < len(lines) else None
-    if told is not None:
+    sep_line = re.fullmatch(r'"?sep=(.)"?\s*', lines[skipped]) if skipped < len(lines) else None
+    if sep_line is not None:
         lines = [*[""] * (skipped + 1), *lines[skipped + 1 :]]
-    candidates = (delimiter,) if delimiter else (told[1],) if told else _DELIMITERS
+    candidates = (delimiter,) if delimiter else (sep_line[1],) if sep_line else _DELIMITERS
     best: tuple[Dialect, Layout] | None = None
-    for each in candidates:
-        if each in _SPACED:
-            found = None if best is not None and best[1].score[0] else _spaced(lines, each)
-            if found is not None and (best is None or found[1].score > best[1].score):
-                best = found
+    for candidate in candidates:
+        if candidate in _SPACED:
+            spaced = None if best is not None and best[1].score[0] else _spaced(lines, candidate)
+            if spaced is not None and (best is None or spaced[1].score > best[1].score):
+                best = spaced
             continue
         for quote in ('"', "'") if any("'" in line for line in lines[:20]) else ('"',):
-            dialect = Dialect(each, quote)
+            dialect = Dialect(candidate, quote)
             bad: list[int] = []
             rows = _rows(lines, dialect, bad)
             layout = layout_of(rows)
             if layout is not None:
-                # A damaged line below the header belongs to the rows, so that it is told.
-                above = max((at for at, row in enumerate(rows[: layout.first]) if row), default=-1)
-                layout = layout._replace(first=min([layout.first, *(at for at in bad if at > above)]))
+                # Count a malformed line directly below the header as data, so that it is reported.
+                above = max((index for index, row in enumerate(rows[: layout.first]) if row), default=-1)
+                layout = layout._replace(first=min([layout.first, *(index for index in bad if index > above)]))
             if layout is not None and (best is None or layout.score > best[1].score):
                 best = dialect, layout
     return best
 
 
 def _spaced(lines: Sequence[str], delimiter: str) -> tuple[Dialect, Layout] | None:
-    """A table between whose cells are only spaces: none of its rows may lack a cell, or they have to be aligned."""
+    """Return the dialect and layout of a space-separated table, or None if its rows differ in cell count."""
     dialect = Dialect(delimiter)
     if delimiter == "aligned":
         filled = [line.rstrip("\r\n") for line in lines if line.strip() and not is_comment([line])]
@@ -124,7 +124,7 @@ def _spaced(lines: Sequence[str], delimiter: str) -> tuple[Dialect, Layout] | No
 
 
 def _rows(lines: Sequence[str], dialect: Dialect, bad: list[int] | None = None) -> list[list[str]]:
-    """A row for each line, so that an index tells the line; what a cell goes on in is empty."""
+    """Return one row for each line, so that indexes are line numbers. Continuation lines give empty rows."""
     rows: list[list[str]] = [[] for _ in lines]
     for chunk in csv_chunks(iter(lines), dialect, 0, len(lines) + 1):
         for row, line in zip(chunk.rows, chunk.lines, strict=True):
@@ -135,55 +135,55 @@ def _rows(lines: Sequence[str], dialect: Dialect, bad: list[int] | None = None) 
 
 
 def layout_of(rows: Sequence[Sequence[str]]) -> Layout | None:
-    """The table in these rows; None where there is none."""
-    filled = [at for at, row in enumerate(rows) if not _blank(row)]
-    comments = [at for at in filled if is_comment(rows[at])]
+    """Return the best layout for these rows, or None if they contain no table."""
+    filled = [index for index, row in enumerate(rows) if not _blank(row)]
+    comments = [index for index in filled if is_comment(rows[index])]
     if 2 * len(comments) > len(filled) + 1 and len(filled) - len(comments) < 2:
         comments = []
-    plain = [at for at in filled if at not in set(comments)]
-    lengths = Counter(len(rows[at]) for at in plain)
+    content_rows = [index for index in filled if index not in set(comments)]
+    lengths = Counter(len(rows[index]) for index in content_rows)
     best: Layout | None = None
     for width in sorted(lengths, key=lambda width: -lengths[width] * (width - 1))[:4]:
-        found = _of_width(rows, plain, comments, width) if width > 1 else None
-        if found is not None and (best is None or found.score > best.score):
-            best = found
+        layout = _of_width(rows, content_rows, comments, width) if width > 1 else None
+        if layout is not None and (best is None or layout.score > best.score):
+            best = layout
     return best
 
 
-def _of_width(rows: Sequence[Sequence[str]], plain: list[int], comments: list[int], width: int) -> Layout | None:
-    body = [at for at in plain if len(rows[at]) == width]
+def _of_width(rows: Sequence[Sequence[str]], content_rows: list[int], comments: list[int], width: int) -> Layout | None:
+    body = [index for index in content_rows if len(rows[index]) == width]
     kinds: list[str] = []
-    # In a short file the header, or a line below the table, outweighs its rows.
+    # Try several samples, because in a short file the header or a footer can outweigh the data rows.
     for part in (body[len(body) // 2 :], body[-len(body) // 4 :], body[-1:], body[-2:-1]):
-        kinds = [_column_kind([rows[at][column] for at in part]) for column in range(width)]
+        kinds = [_column_kind([rows[index][column] for index in part]) for column in range(width)]
         if "time" in kinds:
             break
     else:
-        kinds = [_column_kind([rows[at][column] for at in body[len(body) // 2 :]]) for column in range(width)]
-    timed = [column for column, kind in enumerate(kinds) if kind == "time"]
-    typed = timed or [column for column, kind in enumerate(kinds) if kind == "number"]
-    if not typed:
+        kinds = [_column_kind([rows[index][column] for index in body[len(body) // 2 :]]) for column in range(width)]
+    time_columns = [column for column, kind in enumerate(kinds) if kind == "time"]
+    typed_columns = time_columns or [column for column, kind in enumerate(kinds) if kind == "number"]
+    if not typed_columns:
         return None
-    wanted = kinds[typed[0]]
+    expected_kind = kinds[typed_columns[0]]
 
-    def fits(at: int) -> bool:
-        found = [value_kind(rows[at][column]) for column in typed]
-        return wanted in found and 2 * found.count("word") <= len(found)
+    def is_data_row(index: int) -> bool:
+        cell_kinds = [value_kind(rows[index][column]) for column in typed_columns]
+        return expected_kind in cell_kinds and 2 * cell_kinds.count("word") <= len(cell_kinds)
 
-    first = next((at for at in body if fits(at)), None)
+    first = next((index for index in body if is_data_row(index)), None)
     if first is None:
         return None
-    fitting = sum(at >= first for at in body) / sum(at >= first for at in plain)
+    fitting = sum(index >= first for index in body) / sum(index >= first for index in content_rows)
     typed_share = sum(kind != "word" for kind in kinds) / width
-    score = (bool(timed), round(fitting, 1), round(fitting * typed_share, 1))
-    found = _with_header(rows, [at for at in plain if at < first], first, width, kinds)
-    if not found.names:
-        remarks = [_uncommented(rows[at]) for at in comments if at < first]
-        headers = [cells for cells in remarks if len(cells) == width and "number" not in map(value_kind, cells)]
+    score = (bool(time_columns), round(fitting, 1), round(fitting * typed_share, 1))
+    layout = _with_header(rows, [index for index in content_rows if index < first], first, width, kinds)
+    if not layout.names:
+        comment_rows = [_uncommented(rows[index]) for index in comments if index < first]
+        headers = [cells for cells in comment_rows if len(cells) == width and "number" not in map(value_kind, cells)]
         if headers:
-            found = found._replace(names=tuple(headers[0]), units=tuple(headers[1]) if headers[1:] else ("",) * width)
-    names = found.names or ("",) * width
-    return found._replace(names=names, comments=bool(comments), score=(*score, not found.trouble))
+            layout = layout._replace(names=tuple(headers[0]), units=tuple(headers[1]) if headers[1:] else ("",) * width)
+    names = layout.names or ("",) * width
+    return layout._replace(names=names, comments=bool(comments), score=(*score, not layout.trouble))
 
 
 def _uncommented(row: Sequence[str]) -> list[str]:
@@ -192,23 +192,23 @@ def _uncommented(row: Sequence[str]) -> list[str]:
 
 
 def _column_kind(cells: Sequence[str]) -> str:
-    found = Counter(map(value_kind, cells))
-    filled = sum(found.values()) - found["missing"]
+    counts = Counter(map(value_kind, cells))
+    filled = sum(counts.values()) - counts["missing"]
     if not filled:
         return "missing"
-    return next((kind for kind in ("time", "number") if found[kind] >= 0.8 * filled), "word")
+    return next((kind for kind in ("time", "number") if counts[kind] >= 0.8 * filled), "word")
 
 
 def _with_header(
     rows: Sequence[Sequence[str]], before: list[int], first: int, width: int, kinds: Sequence[str]
 ) -> Layout:
-    bare = Layout((), (), first, width)
+    headerless = Layout((), (), first, width)
     if not before:
-        return bare
-    block: list[list[str]] = [list(rows[at]) for at in before]
+        return headerless
+    block: list[list[str]] = [list(rows[index]) for index in before]
     pattern = ""
-    toa = block[0][0].startswith(("TOA5", "TOACI"))
-    if toa:
+    is_campbell_toa = block[0][0].startswith(("TOA5", "TOACI"))
+    if is_campbell_toa:
         block = block[1:]
     else:
         size = len(block[-1])
@@ -223,29 +223,31 @@ def _with_header(
         elif len(block) > 1 and (_filled(block[0]) < _filled(block[1]) or _goes_on_below(block[0], block[1])):
             block = [_below_groups(block[0], block[1]), *block[2:]]
     if not block:
-        return bare
+        return headerless
     names = [cell.strip() or cell for cell in block[0]]
     units = [cell.strip() for cell in block[1]] if len(block) > 1 and _says_units(block[1]) else []
-    rest = [at for at in before[len(before) - len(block) + 1 + bool(units) :] if value_kind(rows[at][-1]) != "word"]
-    if rest and not pattern and not toa:
-        # Rows whose time is missing are rows, too.
+    rest = [
+        index for index in before[len(before) - len(block) + 1 + bool(units) :] if value_kind(rows[index][-1]) != "word"
+    ]
+    if rest and not pattern and not is_campbell_toa:
+        # Rows with a missing timestamp are still data rows.
         first = rest[0]
     return _fitted(names, units, rows, first, width, kinds)._replace(date_pattern=pattern)
 
 
 def _below_groups(groups: Sequence[str], names: Sequence[str]) -> list[str]:
-    """Names with the heading that they stand below: Inside Temp, Inside RH, Outside Temp."""
+    """Prefix repeated names with the heading above them: Inside Temp, Outside Temp."""
     heading = ""
-    found = []
+    merged = []
     for group, name in itertools.zip_longest(groups, names, fillvalue=""):
         heading = group.strip() or heading
         repeated = name.strip() and names.count(name) > 1
-        found.append(f"{heading} {name.strip()}" if repeated else name if name.strip() else group)
-    return found
+        merged.append(f"{heading} {name.strip()}" if repeated else name if name.strip() else group)
+    return merged
 
 
 def _goes_on_below(groups: Sequence[str], names: Sequence[str]) -> bool:
-    """Whether a column without a name has one in the next line, as below merged cells."""
+    """Return True if an unnamed column has a name on the next line, as happens below merged cells."""
     return any(name.strip() and not group.strip() for group, name in zip(groups, names, strict=False))
 
 
@@ -259,7 +261,7 @@ def _says_kinds(row: Sequence[str]) -> bool:
 
 
 def _says_units(row: Sequence[str]) -> bool:
-    """Whether a line below the names has units: short, and none of them a word that names something."""
+    """Return True if a line below the header looks like units: short cells, none of them a number or a time."""
     cells = [cell.strip() for cell in row if cell.strip()]
     return bool(cells) and all(len(cell) <= 24 and value_kind(cell) in {"word", "missing"} for cell in cells)
 
@@ -267,7 +269,7 @@ def _says_units(row: Sequence[str]) -> bool:
 def _fitted(
     names: list[str], units: list[str], rows: Sequence[Sequence[str]], first: int, width: int, kinds: Sequence[str]
 ) -> Layout:
-    """The header for rows of `width` cells, which may have more of them or less."""
+    """Return the layout for a header that may have more or fewer cells than the `width` of the rows."""
 
     def layout(names: list[str], *, pairs: bool = False, trouble: str = "") -> Layout:
         filled = (units + [""] * len(names))[: len(names)]
@@ -279,17 +281,17 @@ def _fitted(
         return layout(names)
     if all(kind == "missing" for kind in kinds[len(names) :]):
         return layout(names + [""] * (width - len(names)))
-    time_at = next((at for at, kind in enumerate(kinds) if kind == "time"), 0)
+    time_index = next((position for position, kind in enumerate(kinds) if kind == "time"), 0)
     values = len(names) - 1
-    pairs = width == 1 + 2 * values and time_at == 0 and _fractions(rows[first][2::2])
-    index = width == len(names) + 1
-    under_time = index and time_at > 0 and is_time_name(names[time_at - 1])
-    if pairs and not under_time and (is_time_name(names[0]) or not index):
+    pairs = width == 1 + 2 * values and time_index == 0 and _fractions(rows[first][2::2])
+    has_index_column = width == len(names) + 1
+    under_time = has_index_column and time_index > 0 and is_time_name(names[time_index - 1])
+    if pairs and not under_time and (is_time_name(names[0]) or not has_index_column):
         return layout(names, pairs=True)
     if (
-        index
+        has_index_column
         and not pairs
-        and (under_time or not any(map(is_time_name, names)) or kinds[time_at + 1 : time_at + 2] == ["time"])
+        and (under_time or not any(map(is_time_name, names)) or kinds[time_index + 1 : time_index + 2] == ["time"])
     ):
         units = units and ["", *units]
         return layout(["", *names])

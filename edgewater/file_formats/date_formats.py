@@ -1,6 +1,6 @@
-"""Dates and times of day as people and programs spell them, each text by itself.
+"""Parse a single date or time of day in the many formats that people and programs write.
 
-What one text leaves open - 03/04/2024 - is said by `order`: dmy, mdy or ymd.
+The argument `order` (dmy, mdy or ymd) resolves ambiguous dates such as 03/04/2024.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _MONTH_STARTS = (
     "nov lis noy ноя",
     "dec dez déc dic gru pro дек",
 )
-"""How the months' names begin in the languages that loggers are sold in."""
+"""The prefixes of month names in the languages of common data loggers."""
 _MONTHS = {start: month for month, starts in enumerate(_MONTH_STARTS, start=1) for start in starts.split()}
 _ZONES = {
     "z": 0,
@@ -78,13 +78,13 @@ _ZONES = {
     "nzdt": 780,
     "sast": 120,
 }
-"""Minutes east of Greenwich."""
+"""The offset of each zone abbreviation, in minutes east of UTC."""
 SEVERAL_ZONES = {
     "cst": ("America/Chicago", "Asia/Shanghai"),
     "ist": ("Asia/Kolkata", "Asia/Jerusalem", "Europe/Dublin"),
     "bst": ("Europe/London", "Asia/Dhaka"),
 }
-"""What means several zones says nothing: the zone is asked for."""
+"""Abbreviations that stand for several zones. The user is asked which one is meant."""
 
 _ZONE = r"(?:\s?(?P<zone>(?:UTC|GMT)?\s?[+-]\d{1,2}(?::?\d{2})?|[A-Za-z]{1,5}(?![\w/])))?(?:\s?[\[(][\w/ +-]+[\])])?"
 _CLOCK = re.compile(
@@ -93,7 +93,7 @@ _CLOCK = re.compile(
 )
 _RANGE = re.compile(r"(\d{1,2}[:.]\d{2})\s?[-\u2013]\s?(\d{1,2}[:.]\d{2})")
 _PLAIN_CLOCK = re.compile(r"(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.([0-9]{1,6}))?")
-"""By far the commonest, so it has a short way."""
+"""HH:MM:SS is by far the most common format, so it has a fast path."""
 _CLOCK_DIGITS = re.compile(r"(\d{1,2})(\d{2})(\d{2})?(?:[.,](\d{1,9}))?" + _ZONE)
 _NAME = r"[^\W\d_]{3,10}"
 _DATE = re.compile(
@@ -108,27 +108,27 @@ _AFTER_DATE = re.compile(r"[T_:-]|,?\s+|,")
 _WORDS_DATE = re.compile(
     rf"(?:{_NAME}\.?,?\s+)?(?P<name>{_NAME})\s+(?P<day>\d{{1,2}})\s+(?P<clock>\d\d:\d\d:\d\d)(?:\s(?P<zone>[A-Z]+))?\s(?P<year>\d{{4}})"
 )
-"""As `date` writes it: Wed Mar 13 08:00:00 CET 2024."""
+"""Matches the output of `date`: Wed Mar 13 08:00:00 CET 2024."""
 _PERIOD = re.compile(rf"(\d{{4}})(?:[-/.](\d{{1,2}}))?|(\d{{1,2}})[-/.](\d{{4}})|({_NAME})\.?[-/ ](\d{{4}}|\d{{2}})")
-"""A year, or a month."""
+"""Matches a year, or a month of a year."""
 _ASIAN = str.maketrans(
     {"年": "-", "月": "-", "日": " ", "년": "-", "월": "-", "일": " ", "時": ":", "时": ":", "分": ":"}
 )
 
 
 class Clock(NamedTuple):
-    """A time of day, and how far its zone is from UTC where it says so."""
+    """A local time in microseconds (since midnight or since 1970), and its UTC offset if the text had one."""
 
     us: int
     offset_us: int | None
 
 
 class Kind(NamedTuple):
-    """What a text looks like: `what` is moment (date and time of day), day, clock, period (month, year) or ""."""
+    """The kind of time in a cell: "moment" (date and time), "day", "clock", "period" (month or year) or ""."""
 
     what: str
     open: bool = False
-    """Whether the order of day, month and year is open."""
+    """Whether the order of day, month and year is ambiguous."""
 
 
 def _asian(text: str) -> str:
@@ -139,23 +139,23 @@ def _asian(text: str) -> str:
 
 @functools.lru_cache(maxsize=256)
 def offset_of(zone: str) -> int:
-    """Microseconds east of Greenwich; ValueError for a name that means no zone, or several."""
+    """Return a zone's offset in microseconds east of UTC. Raise ValueError if the zone is unknown or ambiguous."""
     text = zone.strip().lower()
-    found = _ZONES.get(text)
-    if found is None:
+    minutes = _ZONES.get(text)
+    if minutes is None:
         digits = re.fullmatch(r"(?:utc|gmt)?\s?([+-])(\d{1,2}):?(\d{2})?", text)
         if digits is None:
             raise ValueError(f"zone {quoted(zone)} is not known, or means several")
-        found = (int(digits[2]) * 60 + int(digits[3] or 0)) * (-1 if digits[1] == "-" else 1)
-        if abs(found) > 15 * 60:
+        minutes = (int(digits[2]) * 60 + int(digits[3] or 0)) * (-1 if digits[1] == "-" else 1)
+        if abs(minutes) > 15 * 60:
             raise ValueError(f"zone {quoted(zone)} is farther than 15 hours from UTC")
-    return found * 60 * SECOND_US
+    return minutes * 60 * SECOND_US
 
 
 def clock_of(text: str, *, iso: bool = False) -> Clock:
-    """A time of day: 8:00, 08:00:15.250, 08.15, 01:00:00 PM, 24:00, 0815; with its zone where it has one.
+    """Parse a time of day with an optional zone: 8:00, 08:00:15.250, 08.15, 01:00:00 PM, 24:00 or 0815.
 
-    08:00-09:00 is an hour, and its beginning the time; in ISO 8601 (`iso`) it is a time with its zone.
+    08:00-09:00 is a range and gives its start. In ISO 8601 (`iso`) the same text is a time with a UTC offset.
     """
     if (plain := _PLAIN_CLOCK.fullmatch(text)) is not None:
         h, m, s = int(text[:2]), int(text[3:5]), int(text[6:8])
@@ -163,22 +163,22 @@ def clock_of(text: str, *, iso: bool = False) -> Clock:
     text = text.strip()
     if not iso and (hours := _RANGE.fullmatch(text)) and (hours[2].zfill(5) > hours[1].zfill(5) or hours[2] == "00:00"):
         text = hours[1]
-    found = _CLOCK.fullmatch(text)
-    if found is not None and (found["m"] is not None or found["half"] is not None or len(text) <= 2):
-        hour, minute, second, fraction, half = (found[name] for name in ("h", "m", "s", "f", "half"))
+    match = _CLOCK.fullmatch(text)
+    if match is not None and (match["m"] is not None or match["half"] is not None or len(text) <= 2):
+        hour, minute, second, fraction, half = (match[name] for name in ("h", "m", "s", "f", "half"))
     else:
-        found = _CLOCK_DIGITS.fullmatch(text)
-        if found is None:
+        match = _CLOCK_DIGITS.fullmatch(text)
+        if match is None:
             raise ValueError(f"{quoted(text)} is no time of day")
-        hour, minute, second, fraction, half = found[1], found[2], found[3], found[4], None
+        hour, minute, second, fraction, half = match[1], match[2], match[3], match[4], None
     h, m, s = int(hour), int(minute or 0), int(second or 0)
     if half is not None:
-        # 13:00 PM is written by programs that add the letters to a clock of 24 hours.
+        # Some programs append AM or PM to a 24-hour time, as in 13:00 PM.
         h = h + 12 * (half[0] in "pP" and h < 12) - 12 * (half[0] in "aA" and h == 12)
     if h > 24 or m > 59 or s > 60 or (h == 24 and (m or s)):
         raise ValueError(f"{quoted(text)} is no time of day")
     us = (h * 3600 + m * 60 + s) * SECOND_US + int((fraction or "0")[:6].ljust(6, "0"))
-    zone = found["zone"]
+    zone = match["zone"]
     return Clock(us, None if zone is None or zone.strip().lower() in SEVERAL_ZONES else offset_of(zone))
 
 
@@ -202,15 +202,15 @@ def _ordinal_us(year: int, month: int, day: int, text: str) -> int:
         raise ValueError(f"{quoted(text)} is no date: {error}") from None
 
 
-def _open_date(found: re.Match[str]) -> bool:
-    """Whether a numeric date does not say its order: the year has no four digits, or stands last."""
-    return found["a"] is not None and len(found["a"]) < 4
+def _open_date(match: re.Match[str]) -> bool:
+    """Return True for a numeric date that does not start with a four-digit year."""
+    return match["a"] is not None and len(match["a"]) < 4
 
 
-def _of_match(found: re.Match[str], order: str) -> int:
-    text = found[0]
-    if found["a"] is not None:
-        a, b, c = found["a"], found["b"], found["c"]
+def _of_match(match: re.Match[str], order: str) -> int:
+    text = match[0]
+    if match["a"] is not None:
+        a, b, c = match["a"], match["b"], match["c"]
         if len(a) == 4 or (order == "ymd" and len(c) < 3):
             year, month, day = a, b, c
         elif order == "mdy":
@@ -220,21 +220,23 @@ def _of_match(found: re.Match[str], order: str) -> int:
         if len(year) not in {2, 4} or len(day) > 2 or len(month) > 2:
             raise ValueError(f"{quoted(text)} is no date")
         return _ordinal_us(_year(year), int(month), int(day), text)
-    if found["compact"] is not None:
-        digits = found["compact"]
+    if match["compact"] is not None:
+        digits = match["compact"]
         return _ordinal_us(int(digits[:4]), int(digits[4:6]), int(digits[6:]), text)
-    for way in "123":
-        if found["n" + way] is not None:
-            return _ordinal_us(_year(found["y" + way]), _month(found["n" + way]), int(found["d" + way]), text)
+    for variant in "123":
+        if match["n" + variant] is not None:
+            return _ordinal_us(
+                _year(match["y" + variant]), _month(match["n" + variant]), int(match["d" + variant]), text
+            )
     raise ValueError(f"{quoted(text)} is no date")
 
 
 def day_us(text: str, order: str) -> int:
-    """Microseconds from 1970 to the midnight that begins a day, a month or a year. ValueError: no such date."""
+    """Return the start of a day, month or year in microseconds since 1970. Raise ValueError for an invalid date."""
     text = _asian(text.strip()).rstrip(", ")
-    found = _DATE.fullmatch(text)
-    if found is not None:
-        return _of_match(found, order)
+    match = _DATE.fullmatch(text)
+    if match is not None:
+        return _of_match(match, order)
     period = _PERIOD.fullmatch(text)
     if period is None:
         us, offset = moment(text, order)
@@ -247,10 +249,10 @@ def day_us(text: str, order: str) -> int:
 
 
 def moment(text: str, order: str) -> Clock:
-    """A date with its time of day (midnight without one), since 1970 by the clock that wrote it."""
+    """Parse a date with an optional time of day (default: midnight) as local microseconds since 1970."""
     text = _asian(text.strip())
-    found = _DATE.match(text)
-    if found is None:
+    match = _DATE.match(text)
+    if match is None:
         words = _WORDS_DATE.fullmatch(text)
         if words is None:
             raise ValueError(f"{quoted(text)} is no time")
@@ -258,30 +260,30 @@ def moment(text: str, order: str) -> Clock:
         return Clock(
             _ordinal_us(int(words["year"]), _month(words["name"]), int(words["day"]), text) + clock.us, clock[1]
         )
-    rest = text[found.end() :]
-    day = _of_match(found, order)
+    rest = text[match.end() :]
+    day = _of_match(match, order)
     if not rest:
         return Clock(day, None)
     gap = _AFTER_DATE.match(rest)
-    if gap is None and found["compact"] is None:
+    if gap is None and match["compact"] is None:
         raise ValueError(f"{quoted(text)} is no time")
     clock = clock_of(rest[gap.end() :] if gap else rest, iso=rest[0] == "T")
     return Clock(day + clock.us, clock.offset_us)
 
 
 def kind_of(text: str) -> Kind:
-    """What a text looks like, whatever the order of its date."""
+    """Return the kind of time that `text` holds under any date order."""
     text = _asian(text.strip())
     if text.replace(".", "", 1).replace(",", "", 1).lstrip("+-").isdigit():
         return Kind("")
-    found = _DATE.match(text)
-    is_open = found is not None and _open_date(found)
-    for order in ("dmy", "mdy", "ymd") if is_open else ("",):
+    match = _DATE.match(text)
+    is_ambiguous = match is not None and _open_date(match)
+    for order in ("dmy", "mdy", "ymd") if is_ambiguous else ("",):
         try:
             moment(text, order)
         except ValueError:
             continue
-        return Kind("day" if found is not None and found.end() == len(text) else "moment", is_open)
+        return Kind("day" if match is not None and match.end() == len(text) else "moment", is_ambiguous)
     if _PERIOD.fullmatch(text):
         try:
             day_us(text, "")

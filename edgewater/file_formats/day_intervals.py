@@ -1,4 +1,6 @@
-"""Meters often write a date and the number of an interval of that day, 1 to 48 for half hours, in place of a time."""
+"""Detect timestamps that consist of a date and an interval number, such as 1 to 48 for half hours, as meters write
+them.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ from .date_formats import DAY_US
 __all__ = ["NO_INTERVAL", "Interval", "interval_of"]
 
 _A_DAY = (24, 48, 96, 144, 288, 1440)
-"""Intervals of a day; an hour more or less when the clocks change."""
+"""The usual numbers of intervals in a day. A daylight saving change adds or removes an hour's worth."""
 _NAMED = re.compile(
     r"period|interval|slot|block|half|quarter|viertel|hour|stunde|heure|hora|\buur|godz|hodin|tranche|zeit|time|"
     r"\b(hh|he|hr|sp|ptu?|mtu|isp|qh)\b",
@@ -27,7 +29,7 @@ _PART = re.compile(r"half|quarter|viertel|halb|demi|media", re.IGNORECASE)
 
 
 class Interval(NamedTuple):
-    """The column that numbers them, where there is one, from `first` on, and how long they are."""
+    """The column that numbers the intervals (if any), the length of an interval, and the first number of a day."""
 
     column: Column | None = None
     us: int = 0
@@ -38,14 +40,18 @@ NO_INTERVAL = Interval()
 
 
 def interval_of(columns: Columns, chosen: Sequence[Column]) -> Interval:
-    """The intervals into which a column beside that of the dates divides them. Doubt: their numbers may be others."""
+    """Return the intervals into which another column divides the dates in `chosen`, or NO_INTERVAL.
+
+    Raises:
+        AmbiguousFileError: The column's numbers could mean something else.
+    """
     minutes = columns.options.interval
     if minutes and not (re.fullmatch(r"\d{1,4}", minutes) and 0 < int(minutes) <= 1440):
         raise SettingsError(f"--interval is {quoted(minutes)}; give minutes, as 30")
-    given = len(columns.options.time)
-    if len(chosen) > 2 or (given == 1 and not minutes) or not _are_dates(columns, chosen[0]):
+    time_option_count = len(columns.options.time)
+    if len(chosen) > 2 or (time_option_count == 1 and not minutes) or not _are_dates(columns, chosen[0]):
         return NO_INTERVAL
-    for column in chosen[1:] or [each for each in columns.all if each is not chosen[0]]:
+    for column in chosen[1:] or [other for other in columns.all if other is not chosen[0]]:
         numbers = _numbers(columns, column)
         named = _NAMED.search(column.name) is not None
         if not numbers or not (
@@ -54,24 +60,24 @@ def interval_of(columns: Columns, chosen: Sequence[Column]) -> Interval:
             continue
         if minutes:
             return Interval(column, int(minutes) * 60_000_000, min(numbers))
-        found = _by_count(column, numbers)
+        interval = _by_count(column, numbers)
         is_hour = _HOUR.search(column.name) is not None and not _PART.search(column.name)
         if is_hour and (min(numbers) == 0 or max(numbers) < 24):
-            return NO_INTERVAL  # plain hours of a clock
-        if found.us and not is_hour and (given or named):
-            length = found.us // 60_000_000
+            return NO_INTERVAL  # These are ordinary hours of the day.
+        if interval.us and not is_hour and (time_option_count or named):
+            length = interval.us // 60_000_000
             columns.notes.append(f"{quoted(column.name)} numbers the intervals of a day, {length} minutes each")
-            return found
-        if given:
+            return interval
+        if time_option_count:
             return NO_INTERVAL
-        raise _doubt(columns, chosen[0], found, is_hour=is_hour)
+        raise _doubt(columns, chosen[0], interval, is_hour=is_hour)
     if len(chosen) == 1:
         columns.notes.append(f"{quoted(chosen[0].name)} has no time of day: all rows of a day are at its midnight")
     return NO_INTERVAL
 
 
 def _are_dates(columns: Columns, column: Column) -> bool:
-    """Whether it has days without a time, each of them in several rows."""
+    """Return True if the column has dates without a time of day, and they repeat over several rows."""
     cells = columns.cells(column)
     if not column.is_kind("day") and not column.is_numeric:
         midnight = re.compile(r".*[ T]0?0[:.]00([:.]00([.,]0+)?)?")
@@ -81,7 +87,7 @@ def _are_dates(columns: Columns, column: Column) -> bool:
 
 
 def _numbers(columns: Columns, column: Column) -> set[int]:
-    """Its numbers, where they count from 0 or 1 on without a gap, and no day has one number only."""
+    """Return the column's distinct values if they are three or more consecutive integers, otherwise an empty set."""
     cells = columns.cells(column)
     texts = {*cells, *(cell.strip() for cell in column.survey.distinct)} - {""}
     if not all(re.fullmatch(r"\d{1,4}", text) for text in texts):
@@ -91,16 +97,16 @@ def _numbers(columns: Columns, column: Column) -> set[int]:
 
 
 def _by_count(column: Column, numbers: set[int]) -> Interval:
-    """The interval of which a day has so many."""
+    """Derive the interval's length from the number of intervals in a day. The length is 0 if the count is unusual."""
     count = next((count for count in _A_DAY if abs(len(numbers) - count) <= count // 24), 0)
     return Interval(column, DAY_US // count if count and min(numbers) <= 1 else 0, min(numbers))
 
 
-def _doubt(columns: Columns, day: Column, found: Interval, *, is_hour: bool) -> Doubt:
-    assert found.column is not None, "it was found"
-    name, minutes = found.column.name, found.us // 60_000_000
-    one = f"--time {shlex.quote(day.name)}"
-    meaning = f"{name} {found.first} begins at 00:00"
+def _doubt(columns: Columns, day: Column, interval: Interval, *, is_hour: bool) -> Doubt:
+    assert interval.column is not None, "the caller detected an interval column"
+    name, minutes = interval.column.name, interval.us // 60_000_000
+    date_option = f"--time {shlex.quote(day.name)}"
+    meaning = f"{name} {interval.first} begins at 00:00"
     answers = [
         Answer(
             option=f"--interval {minutes}",
@@ -109,17 +115,19 @@ def _doubt(columns: Columns, day: Column, found: Interval, *, is_hour: bool) -> 
             meaning=f"{meaning}, each has {minutes} minutes",
         )
         if minutes
-        else Answer(option="--interval MINUTES", field="interval", meaning=f"{meaning}, each has so many minutes")
+        else Answer(option="--interval MINUTES", field="interval", meaning=f"{meaning}, each has MINUTES minutes")
     ]
     if is_hour:
         answers.append(
             Answer(
-                option=f"{one} --time {shlex.quote(name)}",
+                option=f"{date_option} --time {shlex.quote(name)}",
                 field="time",
                 value=f"{day.name}\n{name}",
-                meaning=f"{name} 1 is 01:00, and 24 the midnight behind it",
+                meaning=f"{name} 1 is 01:00, and 24 is the following midnight",
             )
         )
     else:
-        answers.append(Answer(option=one, field="time", value=day.name, meaning=f"{name} says nothing about the time"))
-    return Doubt(f"column {quoted(name)} numbers the rows of a day: what does it say?", answers, columns.survey)
+        answers.append(
+            Answer(option=date_option, field="time", value=day.name, meaning=f"{name} says nothing about the time")
+        )
+    return Doubt(f"column {quoted(name)} numbers the rows of a day: what does it mean?", answers, columns.survey)

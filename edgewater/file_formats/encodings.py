@@ -1,4 +1,4 @@
-"""In which encoding the text of a file is, found out from all of it."""
+"""Detect the text encoding of a file from its entire content."""
 
 from __future__ import annotations
 
@@ -27,28 +27,33 @@ _WORD = re.compile(rb"""(?<![^\x00-\x20,;"'0-9])[^\x00-\x20,;"'0-9]*[\x80-\xff][
 _WORDS_MAX = 2000
 _OPEN = {"cp1252": 6, **dict.fromkeys(("gb18030", "big5", "shift_jis", "euc_kr", "euc_jp"), 20)}
 _OPEN_OTHERWISE = 11
-"""How much stranger the next code page must be, or the user is asked: most where a word has two characters."""
+"""The user is asked unless the second-best code page costs more than the best by this margin.
+
+The margin is highest for CJK code pages, where a word may have only two characters.
+"""
 _TOLD = 10
-"""So much above it, what is read is told."""
+"""Within this further margin the best code page is used, but the user gets a note about the alternatives."""
 _ANSWERS_MAX = 6
 
 
 class Letters(NamedTuple):
-    """Other code pages that fit as well, each with a word as it is there, the best one first."""
+    """The plausible code pages, best first, each with a sample word decoded in it."""
 
     words: dict[str, str]
     is_open: bool
-    """Whether only the user can say which one it is."""
+    """Whether the user must choose."""
 
 
-def encoding_of(path: Path, content: Content, wanted: str) -> tuple[str, Letters | None]:
-    """The encoding, from the whole file, and those that fit as well; None where one alone fits."""
-    if wanted:
+def encoding_of(path: Path, content: Content, requested: str) -> tuple[str, Letters | None]:
+    """Return the file's encoding and the plausible candidates, or None for those if only one encoding fits."""
+    if requested:
         try:
-            b"".decode(wanted)
+            b"".decode(requested)
         except LookupError:
-            raise SettingsError(f"there is no encoding {quoted(wanted)}; write it as utf-8, cp1252 or utf-16") from None
-        return wanted, None
+            raise SettingsError(
+                f"there is no encoding {quoted(requested)}; write it as utf-8, cp1252 or utf-16"
+            ) from None
+        return requested, None
     valid = invalid = 0
     words: dict[bytes, None] = {}
     with opened(path, content) as file, damage_told(path):
@@ -56,13 +61,13 @@ def encoding_of(path: Path, content: Content, wanted: str) -> tuple[str, Letters
         for bom, name in _BOMS:
             if chunk.startswith(bom):
                 return name, None
-        if found := _wide(chunk):
-            return found, None
+        if utf16 := _wide(chunk):
+            return utf16, None
         rest = b""
         while chunk:
             if not chunk.isascii() or rest:
                 data = rest + chunk
-                # A character may go on in the next chunk; a line never does.
+                # Cut at a line ending, so that no character is split between chunks.
                 cut = data.rfind(b"\n") + 1 or len(data)
                 data, rest = data[:cut], data[cut:]
                 good, bad = _counted(data, words)
@@ -70,14 +75,14 @@ def encoding_of(path: Path, content: Content, wanted: str) -> tuple[str, Letters
             chunk = file.read(_CHUNK_BYTES)
         good, bad = _counted(rest, words)
     valid, invalid = valid + good, invalid + bad
-    # A damaged line in a file of UTF-8 makes no code page of it.
+    # Tolerate a few damaged lines in a UTF-8 file.
     if not invalid or valid > 4 * invalid:
         return "utf-8", None
     return _code_page(list(words))
 
 
 def _wide(start: bytes) -> str:
-    """UTF-16 without its mark: every other byte of text is zero."""
+    """Return the UTF-16 variant of text without a BOM, in which every other byte is zero. Otherwise return ""."""
     even, odd = start[0:4096:2].count(0), start[1:4096:2].count(0)
     half = min(len(start), 4096) // 2
     if half and max(even, odd) > 0.4 * half and min(even, odd) < 0.05 * half:
@@ -86,7 +91,9 @@ def _wide(start: bytes) -> str:
 
 
 def _counted(data: bytes, words: dict[bytes, None]) -> tuple[int, int]:
-    """Characters beyond ASCII that are UTF-8, and bytes that are not; then also their words."""
+    """Return counts of valid non-ASCII UTF-8 and of invalid bytes. If any byte is invalid, collect the words in
+    `words`.
+    """
     try:
         data.decode()
         return (0 if data.isascii() else len(_WORD.findall(data))), 0
@@ -100,20 +107,22 @@ def _counted(data: bytes, words: dict[bytes, None]) -> tuple[int, int]:
 
 
 def _code_page(words: list[bytes]) -> tuple[str, Letters | None]:
-    """The code page in which the words look like words."""
-    found = readings(words)
-    if not found:
+    """Return the most likely code page for the words, and the candidates if others come close."""
+    decodings = readings(words)
+    if not decodings:
         return "cp1252", None
-    best = found[0]
-    near = [(each.strangeness - best.strangeness, each) for each in found[1:]]
+    best = decodings[0]
+    runners_up = [(decoding.strangeness - best.strangeness, decoding) for decoding in decodings[1:]]
     margin = _OPEN.get(best.page, _OPEN_OTHERWISE)
-    if not near or near[0][0] > margin + _TOLD:
+    if not runners_up or runners_up[0][0] > margin + _TOLD:
         return best.page, None
-    shown = [best, *(each for distance, each in near if distance <= margin + _TOLD)][:_ANSWERS_MAX]
-    return best.page, Letters({each.page: _differing(each.text, best.text) for each in shown}, near[0][0] <= margin)
+    candidates = [best, *(decoding for distance, decoding in runners_up if distance <= margin + _TOLD)][:_ANSWERS_MAX]
+    return best.page, Letters(
+        {decoding.page: _differing(decoding.text, best.text) for decoding in candidates}, runners_up[0][0] <= margin
+    )
 
 
 def _differing(text: str, other: str) -> str:
-    """The first word that is not the same in another encoding; the first one where it is its own."""
+    """Return the first word of `text` that differs from `other`, or its first word if none differs."""
     pairs = zip(text.split(" "), other.split(" "), strict=False)
     return next((word for word, same in pairs if word != same), text.split(" ", maxsplit=1)[0])

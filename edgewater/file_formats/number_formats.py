@@ -1,7 +1,7 @@
-"""How numbers are spelled: decimal sign, thousands marks and units, from the shapes of all cells of a column.
+"""Detect and parse the number format of a column: decimal separator, thousands separators and units.
 
-A cell's shape is the cell with every digit as 9: "21,5 °C" and "22,0 °C" have one shape, so a column of a million cells
-has a handful of them. What a shape leaves open ("1.250") the column's other cells decide.
+A cell's "shape" is the cell with every digit replaced by 9. "21,5 °C" and "22,0 °C" have the same shape, so a column of
+a million cells has only a handful of shapes. An ambiguous shape ("1.250") is resolved by the column's other cells.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ __all__ = [
 ]
 
 _DIGITS = str.maketrans("012345678\u2212", "999999999-") | {
-    # Digits as wide as letters, which East Asian keyboards type.
+    # Full-width digits, as East Asian keyboards produce them.
     **dict.fromkeys(range(0xFF10, 0xFF1A), "9"),
     0xFF0E: ".",
     0xFF0C: ",",
@@ -76,9 +76,9 @@ MISSING = frozenset(
         "#######",
     ]
 )
-"""Marks for "no reading", in small letters."""
+"""Cells that mean "no reading", in lowercase."""
 UNDECIDED = re.compile(r"[+-]?9{1,3}([.,])999")
-"""The shape of a number that is a thousand times larger where its mark separates thousands."""
+"""Matches the shape of a number whose one separator could be either a decimal or a thousands separator."""
 _GROUPS = " '\u00a0\u202f\u2009\u2019"
 _NUMBER = re.compile(
     rf"[+-]?(?:9{{1,3}}(?:([{_GROUPS}])999)+(?:[.,]9+)?|9{{1,3}}(?:,999)+(?:\.9+)?|9{{1,3}}(?:\.999)+(?:,9+)?"
@@ -99,7 +99,7 @@ _WITH_UNIT = re.compile(r"([+-]?[9.,'\u00a0\u202f]*9[.,]?)\s?(\D+)")
 
 
 def shapes_counted(cells: Sequence[str]) -> Counter[str]:
-    """Shape -> how many cells have it."""
+    """Return the number of cells of each shape."""
     joined = "\x1f".join(cells)
     if joined.count("\x1f") != len(cells) - 1:
         return Counter(map(shape_of, cells))
@@ -107,84 +107,84 @@ def shapes_counted(cells: Sequence[str]) -> Counter[str]:
 
 
 def shape_of(cell: str) -> str:
-    """The shape of one cell."""
+    """Return the cell with every digit replaced by 9."""
     return cell.translate(_DIGITS)
 
 
 def signed(text: str) -> str:
-    """-3.5 for (3.5) and 3.5-, as accountants and SAP write it."""
+    """Rewrite the accounting notations (3.5) and 3.5- as -3.5."""
     if text[:1] == "(" and text[-1:] == ")" and text[1:2].isdigit():
         return "-" + text[1:-1]
     return "-" + text[:-1] if text[-1:] == "-" and text[:1].isdigit() else text
 
 
 def unit_of(shape: str) -> tuple[str, str]:
-    """A shape without its unit, and that unit; "" where it has none that is known."""
+    """Split a shape into its number and its unit. The unit is "" if there is none or it is unknown."""
     shape = signed(shape)
     if shape and not shape[-1].isdigit():
-        found = _WITH_UNIT.fullmatch(shape)
-        if found is not None and found[2].strip() in _UNITS:
-            return found[1], found[2].strip()
+        match = _WITH_UNIT.fullmatch(shape)
+        if match is not None and match[2].strip() in _UNITS:
+            return match[1], match[2].strip()
     return shape, ""
 
 
 def factors_of(units: Iterable[str]) -> dict[str, float]:
-    """How much each unit is of the one that they share: W and kW are 1 and 1000. Nothing where they share none."""
-    wanted = set(units)
+    """Return each unit's factor to their common base unit (W: 1, kW: 1000), or an empty dict if they have none."""
+    present = set(units)
     for base in _BASES:
-        known = {prefix + base: factor for prefix, factor in _PREFIXES.items()}
-        if wanted <= known.keys():
-            return {base: 1.0} | {unit: known[unit] for unit in wanted}
+        factors = {prefix + base: factor for prefix, factor in _PREFIXES.items()}
+        if present <= factors.keys():
+            return {base: 1.0} | {unit: factors[unit] for unit in present}
     return {}
 
 
 def is_number(shape: str) -> bool:
-    """Whether it is a number without a unit in some spelling. `12E4` is none: such texts are names of something."""
+    """Return True if the shape is a number without a unit. `12E4` is not: it is usually an identifier."""
     return len(shape) <= _NUMBER_CHARACTERS_MAX and _NUMBER.fullmatch(shape) is not None
 
 
 @dataclass(slots=True)
 class Marks:
-    """What the cells of one column show about their marks."""
+    """What the cells of one column reveal about its separators and units."""
 
     proven: set[str] = field(default_factory=set)
-    """Marks that can only be the decimal sign."""
+    """Separators that can only be decimal separators."""
     open: set[str] = field(default_factory=set)
-    """Marks in cells as 1.250, which may separate thousands."""
+    """Separators in cells such as 1.250, which may be thousands separators."""
     units: set[str] = field(default_factory=set)
     bare: bool = False
-    """Whether there are whole numbers without a mark, and whether one of them is 1000 or more."""
+    """Whether there are integers without a separator. `large` says whether one of them has four or more digits."""
     large: bool = False
 
 
 def marks_of(shapes: Iterable[str]) -> Marks:
-    """What the shapes show; those that are no numbers show nothing."""
-    found = Marks()
-    for whole in shapes:
-        shape, unit = unit_of(whole)
+    """Collect the evidence from a column's shapes, ignoring those that are not numbers."""
+    evidence = Marks()
+    for full_shape in shapes:
+        shape, unit = unit_of(full_shape)
         if not is_number(shape):
             continue
-        found.units.add(unit)
+        evidence.units.add(unit)
         digits = shape.lstrip("+-")
         undecided = UNDECIDED.fullmatch(shape)
         if undecided is not None:
-            found.open.add(undecided[1])
+            evidence.open.add(undecided[1])
         elif "." in digits and "," in digits:
-            found.proven.add("." if digits.rfind(".") > digits.rfind(",") else ",")
+            evidence.proven.add("." if digits.rfind(".") > digits.rfind(",") else ",")
         elif digits.count(".") > 1:
-            found.proven.add(",")
+            evidence.proven.add(",")
         elif digits.count(",") > 1:
-            found.proven.add(".")
+            evidence.proven.add(".")
         elif "." in digits or "," in digits:
-            found.proven.add("." if "." in digits else ",")
+            evidence.proven.add("." if "." in digits else ",")
         else:
-            found.bare = True
-            found.large |= digits.isdigit() and len(digits) > 3
-    return found
+            evidence.bare = True
+            evidence.large |= digits.isdigit() and len(digits) > 3
+    return evidence
 
 
 def plain_number(cell: str, decimal: str) -> str:
-    """`cell`, a number in some spelling, as float() reads it. `decimal` "": the last mark is the decimal sign."""
+    """Rewrite a number so that `float()` can parse it. If `decimal` is "", the last separator is the decimal one."""
     text = cell.replace("\u2212", "-")
     if not text.isascii():
         text = unicodedata.normalize("NFKC", text)

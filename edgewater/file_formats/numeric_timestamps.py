@@ -1,4 +1,4 @@
-"""Times that are written as numbers: since 1970, since a start, as spreadsheets count, or digits as 20240313."""
+"""Detect numeric timestamps: Unix time, elapsed time, spreadsheet dates, .NET ticks and dates such as 20240313."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ _SPREADSHEET_ZERO_US = -25_569 * DAY_US
 _TICKS_ZERO_US = -62_135_596_800_000_000
 """The year 1, from which .NET counts ticks."""
 _EPOCH_S = (631_152_000, 4_102_444_800)
-"""1990 and 2100."""
+"""The years 1990 and 2100 in Unix seconds."""
 _HOUR_NAME = re.compile(r"hour|stunde|heure|hora\b|uhr|\bhh\b|\bstd\b", re.IGNORECASE)
 
 
 class NumberTimes:
-    """What numbers in the columns of a file mean as times."""
+    """Decides whether and how the numeric columns of a file are timestamps."""
 
     def __init__(self, columns: Columns) -> None:
         self._columns = columns
         self._options = columns.options
 
     def is_epoch(self, column: Column, *, named: bool) -> bool:
-        """Whether it counts from 1970 or another zero that is known. `named`: only if it is called a time."""
+        """Return True if the column holds absolute timestamps. With `named`, its name must also suggest a time."""
         if not column.is_numeric or (named and not is_time_name(column.name)):
             return False
         cells = column.number_examples
@@ -46,7 +46,7 @@ class NumberTimes:
         )
 
     def is_compact_day(self, column: Column) -> bool:
-        """Whether it has dates as 20240313."""
+        """Return True if the column has dates such as 20240313."""
         return (
             column.is_numeric
             and _is_compact(column.number_examples, (8,))
@@ -54,14 +54,14 @@ class NumberTimes:
         )
 
     def is_hour(self, column: Column) -> bool:
-        """Whether it has hours, as 8, 24 or 0815."""
+        """Return True if the column has hours such as 8, 24 or 0815."""
         cells = self._columns.cells(column)
         return bool(cells and _HOUR_NAME.search(column.name)) and all(
             cell.isdigit() and int(cell) <= 2400 and len(cell) <= 4 for cell in cells
         )
 
     def is_year(self, column: Column) -> bool:
-        """Whether it has years, one after the other."""
+        """Return True if the column has consecutive years."""
         cells = self._columns.cells(column)
         years = [int(cell) for cell in cells if cell.isdigit() and 1800 <= int(cell) <= 2200]
         steps = {b - a for a, b in itertools.pairwise(years)}
@@ -70,7 +70,7 @@ class NumberTimes:
         )
 
     def unit_of(self, column: Column) -> tuple[str, int, bool]:
-        """Unit of a column of numbers, what its 0 means, and whether the user said so."""
+        """Return the column's unit, the time that 0 stands for, and whether that time came from `--start`."""
         cells = self._columns.numbers(column)
         options = self._options
         if options.start:
@@ -93,14 +93,14 @@ class NumberTimes:
     def _rounded(self, column: Column, unit: str) -> Doubt:
         return Doubt(
             f"column {quoted(column.name)} has times such as {column.number_examples[0]}: a spreadsheet or program has "
-            "rounded them, and which row was when is lost. Better export the file anew",
+            "rounded them, so the exact times are lost. It is best to export the file again",
             [
                 Answer(option="--time COLUMN", field="time", meaning="another column has the times"),
                 Answer(
                     option=f"--time-unit {unit or 's'}",
                     field="time_unit",
                     value=unit or "s",
-                    meaning="take them as they are: many rows then have one time",
+                    meaning="use them as they are: many rows then share a timestamp",
                 ),
             ],
             self._columns.survey,
@@ -130,7 +130,7 @@ class NumberTimes:
         numbers = [float(cell.replace(",", ".")) for cell in cells[:2] if is_float(cell)]
         if numbers and all(20_000 <= number <= 80_000 for number in numbers):
             answers.append(
-                Answer(option="--time-unit days", field="time_unit", value="days", meaning="days as spreadsheets count")
+                Answer(option="--time-unit days", field="time_unit", value="days", meaning="spreadsheet serial dates")
             )
         return Doubt(
             f"column {quoted(column.name)} counts from a start ({', '.join(cells[:3])}, ...)",
@@ -144,7 +144,7 @@ def _zero_of(unit: str) -> int:
 
 
 def _unit_by_size(cells: Sequence[str]) -> str:
-    """s, ms, us, ns or ticks when all cells lie between 1990 and 2100 in it, else nothing."""
+    """Return the unit (s, ms, us, ns or ticks) in which all cells lie between 1990 and 2100, or ""."""
     for unit in ("s", "ms", "us", "ticks", "ns"):
         low, high = (Decimal(limit * 1_000_000 - _zero_of(unit)) / UNITS[unit] for limit in _EPOCH_S)
         if unit == "s":
@@ -155,21 +155,25 @@ def _unit_by_size(cells: Sequence[str]) -> str:
 
 
 def _are_rounded(cells: Sequence[str], unit: str) -> bool:
-    """Whether numbers as 1.71032E+12 lack the digits that tell seconds apart."""
-    found = [re.fullmatch(r"(\d+)[.,]?(\d*)[eE]\+?(\d+)", cell) for cell in cells]
-    if not any(found):
+    """Return True if numbers such as 1.71032E+12 have too few digits to distinguish seconds."""
+    matches = [re.fullmatch(r"(\d+)[.,]?(\d*)[eE]\+?(\d+)", cell) for cell in cells]
+    if not any(matches):
         return False
-    digits = max(len(each[1] + each[2]) for each in found if each is not None)
-    exponent = max(int(each[3]) for each in found if each is not None)
+    digits = max(len(match[1] + match[2]) for match in matches if match is not None)
+    exponent = max(int(match[3]) for match in matches if match is not None)
     return digits <= exponent - {"ms": 3, "us": 6, "ticks": 7, "ns": 9}.get(unit, 0)
 
 
 def _is_compact(cells: Sequence[str], lengths: Sequence[int]) -> bool:
-    """Whether all cells are as 20240313 or 202403130800."""
+    """Return True if all cells are dates such as 20240313 or 202403130800."""
     if not cells or any(not cell.partition(".")[0].isdigit() for cell in cells):
         return False
-    whole = {len(cell.partition(".")[0]) for cell in cells}
-    if len(whole) != 1 or not whole <= set(lengths) or (whole != {14} and any("." in cell for cell in cells)):
+    integer_lengths = {len(cell.partition(".")[0]) for cell in cells}
+    if (
+        len(integer_lengths) != 1
+        or not integer_lengths <= set(lengths)
+        or (integer_lengths != {14} and any("." in cell for cell in cells))
+    ):
         return False
     try:
         times = [Times(TimePlan(indexes=(0,))).read([[cell]])[0] for cell in cells]
@@ -179,8 +183,8 @@ def _is_compact(cells: Sequence[str], lengths: Sequence[int]) -> bool:
 
 
 def _is_spreadsheet_days(cells: Sequence[str]) -> bool:
-    """Whether numbers are days since 1899 with a time of day: their fractions are whole seconds, others' rarely."""
-    doubt = 1.0
+    """Return True for spreadsheet serial dates, recognized by fractions that correspond to whole seconds."""
+    chance_of_coincidence = 1.0
     for cell in cells[:100]:
         if not is_float(cell) or not 20_000 <= float(cell.replace(",", ".")) <= 80_000:
             return False
@@ -191,8 +195,8 @@ def _is_spreadsheet_days(cells: Sequence[str]) -> bool:
         tolerance = Decimal(86_400) / Decimal(10) ** len(fraction)
         if abs(seconds - round(seconds)) > max(tolerance, Decimal("0.0001")):
             return False
-        doubt *= min(1.0, float(2 * tolerance))
-    return doubt < 1e-3
+        chance_of_coincidence *= min(1.0, float(2 * tolerance))
+    return chance_of_coincidence < 1e-3
 
 
 def _unit_of_elapsed(name: str) -> str:

@@ -1,7 +1,9 @@
-"""A plan says how one file becomes readings. It is plain data, so that an import that goes on reads as it began.
+"""The plan for reading a file, the user's options for it, and the batches that reading produces.
 
-json = msgspec.json.encode(plan)
-plan = msgspec.json.decode(json, type=Plan)
+A plan is plain data. It is stored with an import, so that a resumed import reads the file in the same way:
+
+    json = msgspec.json.encode(plan)
+    plan = msgspec.json.decode(json, type=Plan)
 """
 
 from __future__ import annotations
@@ -16,182 +18,182 @@ __all__ = ["Batch", "ColumnPlan", "Options", "Plan", "Position", "Readings", "Re
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What the user says about a file, as options of the same names (`--date-order dmy`). Empty: found out."""
+    """The user's options for a file, named like the flags (`--date-order dmy`). An empty value means auto-detect."""
 
     device_column: str = ""
-    """Column whose cells name the device of each row."""
+    """The column that names the device of each row."""
     timezone: str = ""
-    """IANA name (Europe/Berlin) for times that do not say their own; UTC when neither does."""
+    """The IANA zone (Europe/Berlin) of timestamps without a zone. The default is UTC."""
     time: tuple[str, ...] = ()
-    """Column of the time, or two: the date's and that of the time of day."""
+    """The timestamp column, or a date column and a time-of-day column."""
     date_order: str = ""
     """dmy, mdy or ymd, for dates such as 03/04/2024."""
     time_unit: str = ""
-    """s, ms, us, ns (since 1970, or since `start`), or days (as spreadsheets count)."""
+    """s, ms, us or ns (since 1970, or since `start`), or days (spreadsheet serial dates)."""
     interval: str = ""
-    """Minutes of the intervals of a day, where a column numbers them beside one of dates."""
+    """The length of an interval in minutes, if a column next to the dates numbers the intervals of each day."""
     start: str = ""
-    """The time at which a file began that counts from 0."""
+    """The start time of a file whose timestamps count from 0."""
     decimal: str = ""
-    """Decimal sign: . or ,"""
+    """The decimal separator, "." or ","."""
     delimiter: str = ""
     """One character, `tab`, or `spaces` for columns aligned by them."""
     missing: tuple[str, ...] = ()
-    """Numbers that mean "no reading", as -999; `none` where all numbers are readings."""
+    """Numbers that mean "no reading", such as -999. `none` makes every number a reading."""
     encoding: str = ""
-    """A name that Python knows, as cp1252."""
+    """The name of a Python codec, such as cp1252."""
     sheet: str = ""
-    """Sheet of a workbook."""
+    """The sheet of a workbook."""
     name_column: str = ""
-    """Column that names the reading of each row; its value is in `value_column`."""
+    """For long format, the column that names each row's reading. The value is in `value_column`."""
     value_column: str = ""
     columns: tuple[str, ...] = ()
-    """Take only these as readings."""
+    """The only columns to import as readings."""
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the rows are in a file, and what their columns are called there."""
+    """The format of a file, the position of its rows, and its column names."""
 
     format: str
     """csv, json, excel or parquet."""
     packed: str = ""
-    """gzip, bzip2, xz or zip."""
+    """The compression: gzip, bzip2, xz, zstd, lz4 or zip."""
     member: str = ""
-    """File in a ZIP, or sheet of a workbook."""
+    """The file in a ZIP archive, or the sheet of a workbook."""
     encoding: str = "utf-8"
     delimiter: str = ","
-    """One character, `spaces`, `wide` for two or more of them, or `aligned` for columns that begin where `cuts` say."""
+    """One character, `spaces`, `wide` (two or more spaces), or `aligned` (fixed-width columns separated at `cuts`)."""
     cuts: tuple[tuple[int, int], ...] = ()
     quote: str = '"'
     header: tuple[str, ...] = ()
-    """All columns, as the file names them."""
+    """The names of all columns in the file."""
     units: tuple[str, ...] = ()
-    """From a line below the header."""
+    """The units from a line below the header."""
     first_line: int = 1
-    """Line (or row) of the first row."""
+    """The line or row number of the first data row."""
     footer_line: int = 0
-    """Line behind the last row, where remarks follow; 0: none do."""
+    """The first line of a footer after the data, or 0 if there is none."""
     least: int = 0
-    """Cells that a row has at least; the others are empty."""
+    """The minimum number of cells in a row. Shorter rows are rejected; others are padded with empty cells."""
     pairs: bool = False
-    """Whether a decimal comma that nobody quoted makes two cells of each value."""
+    """Whether an unquoted decimal comma splits each value into two cells."""
     comments: bool = False
-    """Whether lines that begin with # are remarks."""
+    """Whether lines that start with # or // are comments."""
     extent: int = 0
-    """Bytes of the file that are read; 0: all."""
+    """The number of bytes to read from the file, or 0 for all."""
     date_pattern: str = ""
-    """As a line of the header names it: dd/MM/yyyy HH:mm:ss."""
+    """The date format that a header line declares, such as dd/MM/yyyy HH:mm:ss."""
 
 
 class ColumnPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """One column that is taken as readings."""
+    """How to read one column of readings."""
 
     name: str
-    """Of the reading."""
+    """The name of the reading."""
     index: int
-    """Place in the file's rows, from 0."""
+    """The column's zero-based position in the file."""
     unit: str = ""
-    """As in the header, a unit line or the cells."""
+    """The unit from the header, a line of units or the cells."""
     factors: dict[str, float] = {}
-    """Where cells have several units, as W and kW: how much each is of `unit`."""
+    """If the cells mix units, such as W and kW, the factor that converts each to `unit`."""
     missing: str = ""
-    """Numbers that mean "no reading", as -999, with spaces between them."""
+    """Space-separated numbers that mean "no reading", such as -999."""
     decimal: str = "."
-    """Decimal sign; empty where each cell shows its own."""
+    """The decimal separator, or "" to decide for each cell."""
     plain: bool = False
-    """Whether all of its numbers are spelled as Python reads them."""
+    """Whether `float()` can parse all of its numbers directly."""
     texts: bool = False
-    """Whether it holds names and words: digits among them are no numbers."""
+    """Whether it holds strings, so that cells of digits are not parsed as numbers."""
 
 
 class TimePlan(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the time of a row is, and how it is spelled."""
+    """The location and format of each row's timestamp."""
 
     indexes: tuple[int, ...]
-    """One column; two of date and time of day; or one each for year, month, day and so on."""
+    """One timestamp column, a date and a time-of-day column, or one column each for year, month, day and so on."""
     order: str = ""
-    """Of day, month and year in dates that leave it open: dmy, mdy, ymd."""
+    """The order of day, month and year in ambiguous dates: dmy, mdy or ymd."""
     unit: str = ""
-    """For numbers: s, ms, us, ns, days, ticks (100 ns)."""
+    """The unit of numeric timestamps: s, ms, us, ns, days or ticks (100 ns)."""
     start_us: int = 0
-    """What 0 means, since 1970."""
+    """The time that the number 0 stands for, in microseconds since 1970."""
     counted: bool = False
     """Whether the numbers count from a start that the user gave."""
     interval_us: int = 0
-    """Length of the intervals of a day that the second column numbers from `first_interval` on."""
+    """The length of an interval, if the second column numbers the intervals of each day from `first_interval`."""
     first_interval: int = 1
     zone: str = "UTC"
-    """Of times that do not say their own."""
+    """The zone of timestamps that do not include one."""
     descending: bool = False
     """Whether the newest row comes first."""
     twice: tuple[int, ...] = ()
-    """Days since 1970 on which an hour stands twice in the file; asked only where the newest row comes first."""
+    """The days (since 1970) whose repeated daylight saving hour occurs twice in the file. Used only if `descending`."""
 
 
 class Position(msgspec.Struct, frozen=True, kw_only=True):
-    """Behind some row of a file: give it back to `read_batches` to go on there. Plain data, as the plan."""
+    """The position after a row. Pass it to `read_batches` to resume there. It can be stored like a plan."""
 
     row: int = 0
-    """Rows before it; `Plan.row_count` is the end."""
+    """The number of rows before this position. `Plan.row_count` is the end of the file."""
     line: int = 0
-    """Lines before it, in a text file."""
+    """The number of lines before this position, in a text file."""
     clocks: dict[str, tuple[int, int, int]] = {}
-    """What the order of rows has told so far about an hour that comes twice; by device."""
+    """The per-device state that resolves the repeated hour at the end of daylight saving time."""
 
 
 class Readings(NamedTuple):
-    """Readings of one device: row i is `ts_us[i]`, `names[codes[i]]`, `values[i]`."""
+    """The readings of one device. Row i is `ts_us[i]`, `names[codes[i]]`, `values[i]`."""
 
     device: str | None
-    """As the file has it, trimmed; None where no column names devices."""
+    """The device's name in the file, stripped of whitespace, or None if there is no device column."""
     ts_us: array[int]
-    """Microseconds since 1970 UTC: array('q'), as `protocol.columns.timestamps` takes it."""
+    """Microseconds since 1970 UTC, as the array('q') that `timestamp_column` accepts."""
     names: tuple[str, ...]
     codes: array[int]
-    """array('i'), as `protocol.columns.dictionary` takes it."""
+    """Indexes into `names`, as the array('i') that `dictionary_column` accepts."""
     values: Sequence[float] | Sequence[str]
-    """array('d') in `Batch.numbers`, a list of texts in `Batch.texts`."""
+    """An array('d') in `FileBatch.numbers`, and a list of strings in `FileBatch.texts`."""
 
 
 class Rejected(NamedTuple):
-    """A row or cell that cannot be taken."""
+    """A row or cell that cannot be imported."""
 
     row: int
-    """Line in a text file, row in others; from 1."""
+    """The line number in a text file, or the row number in other formats, starting at 1."""
     text: str
     reason: str
 
 
 class Batch(NamedTuple):
-    """What some rows of the file say, by device."""
+    """The readings from a run of consecutive rows, grouped by device."""
 
     numbers: list[Readings]
     texts: list[Readings]
     rejected: list[Rejected]
     rows: int
-    """How many rows of the file these are."""
+    """The number of rows with a valid timestamp."""
     position: Position
-    """Behind them."""
+    """The position after the last row."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """How one file becomes readings; made by `plan_of` from the whole file."""
+    """How to convert one file to readings. `plan_file` derives it from the whole file."""
 
     version: int = 1
     table: Table
     time: TimePlan
     device_index: int | None = None
     name_index: int | None = None
-    """Long format: the column that names readings; `columns` is then the one of their values."""
+    """For long format, the column that names the readings. `columns` then holds only the value column."""
     columns: tuple[ColumnPlan, ...]
     row_count: int = 0
     first_us: int = 0
     last_us: int = 0
-    """Earliest and latest time in the file."""
+    """`first_us` and `last_us` are the earliest and the latest timestamp in the file."""
     notes: tuple[str, ...] = ()
-    """Decisions that are worth a line: what is left out, which zone was taken and why."""
+    """Decisions to show to the user, such as omitted columns or an assumed zone."""
 
     @property
     def header(self) -> tuple[str, ...]:
-        """All columns, as the file names them."""
+        """The names of all columns in the file."""
         return self.table.header

@@ -1,4 +1,4 @@
-"""A plan in words, and as the options that say the same."""
+"""Describe a plan for the user, in words or as the equivalent command-line options."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ _UNITS = {
 
 
 def time_text(us: int) -> str:
-    """A time in UTC for people."""
+    """Format microseconds since 1970 as a UTC date and time."""
     return (_EPOCH + timedelta(microseconds=us)).isoformat(" ")
 
 
 def day_text(us: int) -> str:
-    """A day with its month in words, which no order can confuse."""
+    """Format a date with the name of its month, so that day and month cannot be confused."""
     day = _EPOCH + timedelta(microseconds=us)
     months = [
         "January",
@@ -50,20 +50,26 @@ def day_text(us: int) -> str:
 def describe_plan(plan: Plan) -> str:
     """Return the decisions of a plan for the user to read, one on each line."""
     table, time = plan.table, plan.time
-    where = [table.format]
+    file_details = [table.format]
     if table.format == "csv":
-        marks = {"\t": "tabs", "spaces": "spaces", "wide": "two or more spaces", ",": "commas", ";": "semicolons"}
-        where = [
-            f"cells between {marks.get(table.delimiter, table.delimiter)}",
+        delimiter_names = {
+            "\t": "tabs",
+            "spaces": "spaces",
+            "wide": "two or more spaces",
+            ",": "commas",
+            ";": "semicolons",
+        }
+        file_details = [
+            f"delimited by {delimiter_names.get(table.delimiter, table.delimiter)}",
             table.encoding,
             f"rows from line {table.first_line}",
         ]
     if table.packed:
-        where.append(f"packed with {table.packed}")
+        file_details.append(f"compressed with {table.packed}")
     if table.member:
-        where.append(table.member)
+        file_details.append(table.member)
     lines = [
-        f"file      {', '.join(where)}; {plan.row_count:,} rows",
+        f"file      {', '.join(file_details)}; {plan.row_count:,} rows",
         f"time      {_time(plan, time)}",
         f"          {time_text(plan.first_us)} to {time_text(plan.last_us)} UTC",
     ]
@@ -71,11 +77,11 @@ def describe_plan(plan: Plan) -> str:
         lines.append(f"device    {table.header[plan.device_index]}")
     if plan.name_index is not None:
         lines.append(f"names     in column {table.header[plan.name_index]}")
-    for at, column in enumerate(plan.columns):
+    for index, column in enumerate(plan.columns):
         details = [column.unit] if column.unit else []
         details += ["texts"] if column.texts else ["decimal comma"] if column.decimal == "," else []
         lines.append(
-            ("readings  " if not at else " " * 10) + column.name + (f"  ({', '.join(details)})" if details else "")
+            ("readings  " if not index else " " * 10) + column.name + (f"  ({', '.join(details)})" if details else "")
         )
     lines += [f"note      {note}" for note in plan.notes]
     return "\n".join(map(escaped, lines))
@@ -96,28 +102,28 @@ def _time(plan: Plan, time: TimePlan) -> str:
 def plan_to_arguments(plan: Plan) -> list[str]:
     """Return the command-line options that state the decisions of a plan explicitly."""
     table, time = plan.table, plan.time
-    header = [name or f"column {at}" for at, name in enumerate(table.header, start=1)]
-    found = [part for index in time.indexes for part in ("--time", header[index])]
+    header = [name or f"column {number}" for number, name in enumerate(table.header, start=1)]
+    words = [part for index in time.indexes for part in ("--time", header[index])]
     if time.order:
-        found += ["--date-order", time.order]
+        words += ["--date-order", time.order]
     if time.unit and time.unit != "ticks":
-        found += ["--time-unit", time.unit]
+        words += ["--time-unit", time.unit]
     if time.interval_us:
-        found += ["--interval", str(time.interval_us // 60_000_000)]
+        words += ["--interval", str(time.interval_us // 60_000_000)]
     if time.counted:
-        found += ["--start", time_text(time.start_us).replace(" ", "T") + "Z"]
-    found += ["--timezone", time.zone]
+        words += ["--start", time_text(time.start_us).replace(" ", "T") + "Z"]
+    words += ["--timezone", time.zone]
     if plan.device_index is not None:
-        found += ["--device-column", header[plan.device_index]]
+        words += ["--device-column", header[plan.device_index]]
     if plan.name_index is not None:
-        found += ["--name-column", header[plan.name_index], "--value-column", header[plan.columns[0].index]]
+        words += ["--name-column", header[plan.name_index], "--value-column", header[plan.columns[0].index]]
     for mark in dict.fromkeys(mark for column in plan.columns for mark in column.missing.split()):
-        found += [f"--missing={mark}"]
-    signs = {column.decimal for column in plan.columns if not column.texts}
+        words += [f"--missing={mark}"]
+    decimal_separators = {column.decimal for column in plan.columns if not column.texts}
     if table.format == "csv":
-        found += ["--delimiter", {"\t": "tab"}.get(table.delimiter, table.delimiter), "--encoding", table.encoding]
-        if len(signs) == 1 and signs != {""}:
-            found += ["--decimal", *signs]
+        words += ["--delimiter", {"\t": "tab"}.get(table.delimiter, table.delimiter), "--encoding", table.encoding]
+        if len(decimal_separators) == 1 and decimal_separators != {""}:
+            words += ["--decimal", *decimal_separators]
     if table.format == "excel":
-        found += ["--sheet", table.member]
-    return found
+        words += ["--sheet", table.member]
+    return words

@@ -1,9 +1,11 @@
-"""From a whole file to its plan, or to the question that only the user can answer.
+"""Analyse a whole file and return the plan for reading it, or a question that only the user can answer.
 
-1. what the file is, its encoding, and where its table begins      content.py, layout.py
-2. all rows are read: how each column is spelled                    survey.py
-3. the time, the names of devices and readings, the numbers         choosing.py, or a Doubt
-4. all times are read: first and last, the order of rows            here; with 2, where the first rows say how
+1. Detect the file type, the encoding and the table's layout (`compression.py`, `encodings.py`, `csv_dialect.py`).
+2. Read all rows and profile the cells of each column (`column_profile.py`).
+3. Choose the time, device, name and value columns (`column_roles.py`), or raise AmbiguousFileError.
+4. Parse all timestamps to find their range and the order of the rows.
+
+Stage 4 shares the pass of stage 2 if the first rows already lead to the final choice of time columns.
 """
 
 from __future__ import annotations
@@ -44,43 +46,47 @@ _LINE_PROTOCOL = re.compile(
     )
 )
 _LATE_GAP_US = 20 * 60_000_000
-"""A clock that is set some minutes late writes times that do not exist, too."""
+"""Timestamps this far into a skipped daylight saving hour are tolerated, because a clock may switch a little late."""
 
 
 def plan_of(path: Path, options: Options | None = None, *, numbers_only: bool = False) -> Plan | Question:
-    """How `path` becomes readings, decided from all of its rows; a Question where two ways fit. `numbers_only`: each
-    column of numbers is a reading by its own name, and nothing else is.
+    """Return the plan for reading `path`, based on all of its rows, or a Question if the file is ambiguous.
 
-    Give the answer with `options` and ask again. StopError: not there, empty, damaged, or no table with times in it;
-    the message says what was looked for and what to do.
+    To answer a Question, call again with the answer in `options`. With `numbers_only`, each numeric column becomes a
+    reading with the column's name, and all other columns are ignored.
+
+    Raises:
+        StopError: The file is missing, empty or damaged, or has no table with timestamps. The message says what to do.
     """
     options = options or Options()
     path = Path(path)
     try:
         table, notes = _table_of(path, options)
-        first = _FirstGuess(options, numbers_only)
-        survey = surveyed(path, table, first.add)
-        survey.table = _without_footer(survey, notes)
-        if not survey.rows:
+        early_scan = _FirstGuess(options, numbers_only)
+        profile = surveyed(path, table, early_scan.add)
+        profile.table = _without_footer(profile, notes)
+        if not profile.rows:
             raise StopError(f"{path} has no rows below its header")
-        plan = choose(survey, options, notes, numbers_only=numbers_only)
-        plan = _timed(path, plan, first.span if first.span is not None and first.span.is_of(plan) else None)
-    except Doubt as doubt:
-        return Question(subject=f"{path}: {doubt.subject}", answers=tuple(_shown(path, options, doubt)))
+        plan = choose(profile, options, notes, numbers_only=numbers_only)
+        plan = _timed(
+            path, plan, early_scan.span if early_scan.span is not None and early_scan.span.is_of(plan) else None
+        )
+    except Doubt as ambiguity:
+        return Question(subject=f"{path}: {ambiguity.subject}", answers=tuple(_shown(path, options, ambiguity)))
     return plan
 
 
-def _shown(path: Path, options: Options, doubt: Doubt) -> Iterator[Answer]:
-    """The answers, each with some rows as they would be."""
-    for answer in doubt.answers:
+def _shown(path: Path, options: Options, ambiguity: Doubt) -> Iterator[Answer]:
+    """Yield each possible answer with the sample rows that it would produce."""
+    for answer in ambiguity.answers:
         rows: tuple[tuple[str, ...], ...] = ()
-        if answer.value and doubt.survey is not None:
-            several = isinstance(getattr(options, answer.field), tuple)
-            value: object = tuple(answer.value.split("\n")) if several else answer.value
+        if answer.value and ambiguity.survey is not None:
+            is_tuple = isinstance(getattr(options, answer.field), tuple)
+            value: object = tuple(answer.value.split("\n")) if is_tuple else answer.value
             try:
-                plan = choose(doubt.survey, msgspec.structs.replace(options, **{answer.field: value}), [])
+                plan = choose(ambiguity.survey, msgspec.structs.replace(options, **{answer.field: value}), [])
             except (Doubt, StopError):
-                pass  # a further question follows when this one is answered
+                pass  # Another question will follow once this one is answered.
             else:
                 rows = tuple(_rows_shown(path, plan))
         yield msgspec.structs.replace(answer, rows=rows)
@@ -89,11 +95,11 @@ def _shown(path: Path, options: Options, doubt: Doubt) -> Iterator[Answer]:
 def _rows_shown(path: Path, plan: Plan) -> Iterator[tuple[str, ...]]:
     batch = next(read_batches(plan, path, Position(), size=50), None)
     for part in batch.numbers[:1] if batch is not None else []:
-        for at in range(min(_SHOWN_ROWS, len(part.ts_us))):
-            yield time_text(part.ts_us[at]), part.names[part.codes[at]], f"{part.values[at]:g}"
+        for index in range(min(_SHOWN_ROWS, len(part.ts_us))):
+            yield time_text(part.ts_us[index]), part.names[part.codes[index]], f"{part.values[index]:g}"
 
 
-# -- 1. the table --------------------------------------------------------------------------------------------------
+# Stage 1: the table's format
 
 
 def _table_of(path: Path, options: Options) -> tuple[Table, list[str]]:
@@ -103,18 +109,18 @@ def _table_of(path: Path, options: Options) -> tuple[Table, list[str]]:
         return Table(format="parquet", header=tuple(cells[0] for cells in header)), []
     if content.kind == "excel":
         return _sheet_of(path, options), []
-    encoding, others = encoding_of(path, content, options.encoding)
+    encoding, alternatives = encoding_of(path, content, options.encoding)
     notes = []
-    if others:
-        if others.is_open:
+    if alternatives:
+        if alternatives.is_open:
             answers = [
                 Answer(option=f"--encoding {name}", field="encoding", value=name, meaning=word)
-                for name, word in others.words.items()
+                for name, word in alternatives.words.items()
             ]
-            raise Doubt("its letters fit several encodings", answers)
-        words = ", ".join(f"{name} {word!r}" for name, word in others.words.items() if name != encoding)
+            raise Doubt("its text is valid in several encodings", answers)
+        words = ", ".join(f"{name} {word!r}" for name, word in alternatives.words.items() if name != encoding)
         notes.append(
-            f"letters are read as {encoding}: {others.words[encoding]!r}; it could also be {words} (--encoding)"
+            f"the text is read as {encoding}: {alternatives.words[encoding]!r}; it could also be {words} (--encoding)"
         )
     with text_of(path, content, encoding) as text:
         lines = _head(text)
@@ -127,24 +133,24 @@ def _table_of(path: Path, options: Options) -> tuple[Table, list[str]]:
     if start.lower().startswith(("<!doctype html", "<html", "<table")):
         raise StopError(f"{path} is a web page; open it in a spreadsheet and save it as .xlsx or CSV")
     delimiter = {"tab": "\t", "\\t": "\t"}.get(options.delimiter, options.delimiter)
-    found = layout_of_text(lines, delimiter)
-    if found is None:
+    detected = layout_of_text(lines, delimiter)
+    if detected is None:
         raise StopError(
             f"{path} has no table of values in its first {len(lines)} lines; it begins with {quoted(start[:80])}"
         )
-    dialect, layout = found
+    dialect, layout = detected
     table = _of_layout(path, layout, "csv", content, encoding)
     return msgspec.structs.replace(table, delimiter=dialect.delimiter, quote=dialect.quote, cuts=dialect.cuts), notes
 
 
 def _head(text: TextIO) -> list[str]:
-    """The first lines; of a file without lines its beginning."""
+    """Return the first lines, or the beginning of a file that has no line breaks."""
     lines: list[str] = []
-    left = _HEAD_CHARACTERS
-    while len(lines) < HEAD_ROWS and left > 0 and (line := text.readline(left)):
+    remaining = _HEAD_CHARACTERS
+    while len(lines) < HEAD_ROWS and remaining > 0 and (line := text.readline(remaining)):
         lines.append(line)
-        left -= len(line)
-    if left <= 0 and len(lines) > 1:
+        remaining -= len(line)
+    if remaining <= 0 and len(lines) > 1:
         lines.pop()
     return lines
 
@@ -168,44 +174,44 @@ def _of_layout(path: Path, layout: Layout, kind: str, content: Content, encoding
 
 
 def _named(names: Sequence[str]) -> int:
-    """How many columns there are up to the last one with a name."""
-    return max((at for at, name in enumerate(names, start=1) if name.strip()), default=len(names))
+    """Return the number of columns up to and including the last one with a name."""
+    return max((number for number, name in enumerate(names, start=1) if name.strip()), default=len(names))
 
 
 def _sheet_of(path: Path, options: Options) -> Table:
     sheets = excel_sheets(path)
     if options.sheet and options.sheet not in sheets:
         raise StopError(f"{path} has no sheet {quoted(options.sheet)}; it has: {', '.join(sheets)}")
-    found: dict[str, Table] = {}
+    tables: dict[str, Table] = {}
     for name, rows in sheets.items():
         if options.sheet in {"", name}:
             layout = layout_of(list(islice(rows(), HEAD_ROWS)))
             if layout is not None:
-                found[name] = _of_layout(path, layout, "excel", Content("excel", "", name))
-    if not found:
+                tables[name] = _of_layout(path, layout, "excel", Content("excel", "", name))
+    if not tables:
         raise StopError(f"{path} has no sheet with a table of values")
-    if len(found) > 1:
-        answers = [Answer(option=f"--sheet {quoted(name)}", field="sheet", value=name, meaning="") for name in found]
-        raise Doubt(f"it has {len(found)} sheets with a table", answers)
-    return next(iter(found.values()))
+    if len(tables) > 1:
+        answers = [Answer(option=f"--sheet {quoted(name)}", field="sheet", value=name, meaning="") for name in tables]
+        raise Doubt(f"it has {len(tables)} sheets with a table", answers)
+    return next(iter(tables.values()))
 
 
-def _without_footer(survey: Survey, notes: list[str]) -> Table:
-    """The table, which ends before the remarks below it."""
-    below = [bad for bad in survey.bad if bad.row > survey.last_line]
-    # A line that was cut, as 2024-03-13 08:1, is no remark.
-    remarks = below and all(re.search(r"[^\W\d_]{2}", bad.text) for bad in below)
-    if not remarks or survey.table.format != "csv" or len(below) > 20:
-        return survey.table
+def _without_footer(profile: Survey, notes: list[str]) -> Table:
+    """Return the table with `footer_line` set if lines of text follow the last row."""
+    below = [bad for bad in profile.bad if bad.row > profile.last_line]
+    # A truncated row, such as 2024-03-13 08:1, is not a footer.
+    is_footer = below and all(re.search(r"[^\W\d_]{2}", bad.text) for bad in below)
+    if not is_footer or profile.table.format != "csv" or len(below) > 20:
+        return profile.table
     notes.append(f"left out below the table: {quoted(below[0].text)}")
-    return msgspec.structs.replace(survey.table, footer_line=survey.last_line + 1)
+    return msgspec.structs.replace(profile.table, footer_line=profile.last_line + 1)
 
 
-# -- 4. the times --------------------------------------------------------------------------------------------------
+# Stage 4: the timestamps
 
 
 class _Span:
-    """What all times of a file together show, as a plan reads them."""
+    """The range and direction of a file's timestamps under one plan."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
@@ -214,27 +220,28 @@ class _Span:
         self.rows = self.ups = self.downs = 0
 
     def add(self, block: Block) -> None:
-        """Take in some more rows."""
         if not block.lines:
             return
         time, device = self._plan.time, self._plan.device_index
         keys = None if device is None else block.columns[device]
-        found = self.times.read([block.columns[index] for index in time.indexes], keys)
-        known = [us for us in found if us is not None]
+        timestamps = self.times.read([block.columns[index] for index in time.indexes], keys)
+        valid = [us for us in timestamps if us is not None]
         self.rows = block.row
-        if known:
-            self.first, self.last = min(self.first, *known), max(self.last, *known)
-            self.ups += known[-1] > known[0]
-            self.downs += known[-1] < known[0]
+        if valid:
+            self.first, self.last = min(self.first, *valid), max(self.last, *valid)
+            self.ups += valid[-1] > valid[0]
+            self.downs += valid[-1] < valid[0]
 
     def is_of(self, plan: Plan) -> bool:
-        """Whether another plan reads the same."""
-        mine, others = ((each.time, each.device_index, each.table.footer_line) for each in (self._plan, plan))
+        """Return True if `plan` parses the timestamps in the same way."""
+        mine, others = (
+            (candidate.time, candidate.device_index, candidate.table.footer_line) for candidate in (self._plan, plan)
+        )
         return mine == others
 
 
 class _FirstGuess:
-    """Reads the times while the file is surveyed, as its first rows say: most files go on as they begin."""
+    """Parses the timestamps during profiling, with a plan guessed from the first block. This usually saves a pass."""
 
     def __init__(self, options: Options, numbers_only: bool) -> None:
         self._options = options
@@ -242,40 +249,39 @@ class _FirstGuess:
         self._first: Block | None = None
         self.span: _Span | None = None
 
-    def add(self, survey: Survey, block: Block) -> None:
-        """Take in some more rows."""
+    def add(self, profile: Survey, block: Block) -> None:
         if self._first is None:
             self._first = block
-            with contextlib.suppress(Doubt, StopError):  # more rows may tell
-                self.span = _Span(choose(survey, self._options, [], numbers_only=self._numbers_only))
+            with contextlib.suppress(Doubt, StopError):  # Later rows may resolve this.
+                self.span = _Span(choose(profile, self._options, [], numbers_only=self._numbers_only))
         if self.span is not None:
             self.span.add(block)
 
 
-def _timed(path: Path, plan: Plan, span: _Span | None = None) -> Plan:
-    """The plan with what only all times together show; `span`, where they were read already."""
-    if span is None:
-        span = _Span(plan)
+def _timed(path: Path, plan: Plan, stats: _Span | None = None) -> Plan:
+    """Return the plan with its row count, time range and row order. Pass `stats` if they are already computed."""
+    if stats is None:
+        stats = _Span(plan)
         for block in blocks(path, plan.table, Position()):
-            span.add(block)
-    times = span.times
+            stats.add(block)
+    times = stats.times
     if times.gap_us > _LATE_GAP_US:
         _ask_for_zone(plan, times)
-    if span.first > span.last:
+    if stats.first > stats.last:
         raise StopError(f"{path}: none of its times can be read as {plan.time.unit or 'dates'}")
     twice = tuple(sorted(times.twice)) if plan.time.descending else ()
-    if span.downs > span.ups and times.twice and (not plan.time.descending or plan.time.twice != twice):
-        # Newest first: which of two equal hours begins is known only when the file was read that way.
+    if stats.downs > stats.ups and times.twice and (not plan.time.descending or plan.time.twice != twice):
+        # The file is newest first. Reparse it in that direction to resolve the repeated daylight saving hours.
         time = msgspec.structs.replace(plan.time, descending=True, twice=twice)
         return _timed(path, msgspec.structs.replace(plan, time=time))
-    return msgspec.structs.replace(plan, row_count=span.rows, first_us=span.first, last_us=span.last)
+    return msgspec.structs.replace(plan, row_count=stats.rows, first_us=stats.first, last_us=stats.last)
 
 
 def _ask_for_zone(plan: Plan, times: Times) -> None:
     offset = times.winter_offset_hours
     zone = f"Etc/GMT{-offset:+d}" if offset else "UTC"
     raise Doubt(
-        f"{times.gap_text} does not exist in {plan.time.zone}, where the clocks went forward: the clock that wrote the "
-        "file keeps another time",
+        f"{times.gap_text} does not exist in {plan.time.zone}, where the clocks went forward: the file's clock "
+        "must use another zone",
         [Answer(option=f"--timezone {zone}", field="timezone", value=zone, meaning="winter time all year")],
     )

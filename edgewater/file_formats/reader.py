@@ -1,4 +1,4 @@
-"""A file's rows as readings, column by column, as its plan says."""
+"""Convert a file's rows to readings according to its plan, one column at a time."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _WITH_COMMA = re.compile(r"-?9{1,15}(,9{1,17})?|")
 
 
 class Cells(dict[str, ReadingValue]):
-    """Cell -> what it is as a reading; the texts of a column repeat."""
+    """A cache from the text of a cell to its reading, because the cells of a column often repeat."""
 
     def __init__(self, column: ColumnPlan) -> None:
         self.column = column
@@ -37,8 +37,8 @@ class Cells(dict[str, ReadingValue]):
     def __missing__(self, cell: str) -> ReadingValue:
         if len(self) >= _REMEMBERED_MAX:
             self.clear()
-        found = self[cell] = _value(cell, self.column)
-        return found
+        value = self[cell] = _value(cell, self.column)
+        return value
 
 
 @functools.cache
@@ -47,7 +47,7 @@ def _numbers(texts: str) -> frozenset[float]:
 
 
 def _value(cell: str, column: ColumnPlan) -> ReadingValue:
-    """What a cell is. RejectError: it can be no reading."""
+    """Convert a cell to a reading. Raise RejectError if that is not possible."""
     text = cell.strip()
     if not text or text.lower() in MISSING:
         return NO_READING
@@ -56,7 +56,7 @@ def _value(cell: str, column: ColumnPlan) -> ReadingValue:
     text = signed(text)
     number, unit = unit_of(shape_of(text))
     if not is_number(number):
-        # As 1e300 or inf among other numbers.
+        # This covers cells such as 1e300 or inf in a numeric column.
         return reading_value(text, numbers_in_text=True)
     plain = plain_number(text[: len(number)], column.decimal)
     if column.missing and float(plain) in _numbers(column.missing):
@@ -83,7 +83,7 @@ def read_batches(plan: Plan, path: Path, after: Position | None = None, size: in
 
 
 class Timed(NamedTuple):
-    """Rows with their times, and those that have none."""
+    """The rows of a block that have a valid timestamp, their timestamps, and the rejected rows."""
 
     block: Block
     ts_us: array[int]
@@ -91,7 +91,7 @@ class Timed(NamedTuple):
 
 
 def timed(plan: Plan, path: Path, after: Position, size: int = CHUNK_ROWS) -> Iterator[Timed]:
-    """The rows behind `after` as they stand in the file."""
+    """Yield the rows after position `after` with parsed timestamps but otherwise unconverted cells."""
     times = Times(plan.time, after.clocks)
     for block in blocks(path, plan.table, after, size):
         yield _timed(plan, block, times)
@@ -103,57 +103,57 @@ def _timed(plan: Plan, block: Block, times: Times) -> Timed:
     time_columns = [columns[index] for index in plan.time.indexes]
     devices = None if plan.device_index is None else [cell.strip() for cell in columns[plan.device_index]]
     ts = times.read(time_columns, devices) if block.lines else []
-    known = array("q", [us for us in ts if us is not None])
-    if len(known) < len(ts):
-        kept = [at for at, us in enumerate(ts) if us is not None]
+    valid_ts = array("q", [us for us in ts if us is not None])
+    if len(valid_ts) < len(ts):
+        valid_rows = [row for row, us in enumerate(ts) if us is not None]
         rejected += [
-            Rejected(block.lines[at], _row(block, at), times.reason([column[at] for column in time_columns]))
-            for at, us in enumerate(ts)
-            if us is None and any(column[at].strip() for column in columns) and not _is_header(plan, block, at)
+            Rejected(block.lines[row], _row(block, row), times.reason([column[row] for column in time_columns]))
+            for row, us in enumerate(ts)
+            if us is None and any(column[row].strip() for column in columns) and not _is_header(plan, block, row)
         ]
-        kept_columns: list[Sequence[str]] = [[column[at] for at in kept] for column in columns]
-        block = block._replace(columns=kept_columns, lines=[block.lines[at] for at in kept])
-    return Timed(block, known, rejected)
+        valid_columns: list[Sequence[str]] = [[column[row] for row in valid_rows] for column in columns]
+        block = block._replace(columns=valid_columns, lines=[block.lines[row] for row in valid_rows])
+    return Timed(block, valid_ts, rejected)
 
 
-def _batch(plan: Plan, found: Timed, times: Times, cells: dict[int, Cells]) -> Batch:
-    block, known, rejected = found
+def _batch(plan: Plan, timed_block: Timed, times: Times, cells: dict[int, Cells]) -> Batch:
+    block, ts_us, rejected = timed_block
     devices = None if plan.device_index is None else [cell.strip() for cell in block.columns[plan.device_index]]
     numbers: list[Readings] = []
     texts: list[Readings] = []
-    for device, rows in _by_device(devices, len(known), block, rejected):
-        part = _Part(plan, device)
-        part.add(block, known, rows, cells, rejected)
-        numbers += part.numbers()
-        texts += part.texts()
+    for device, rows in _by_device(devices, len(ts_us), block, rejected):
+        builder = _Part(plan, device)
+        builder.add(block, ts_us, rows, cells, rejected)
+        numbers += builder.numbers()
+        texts += builder.texts()
     position = Position(row=block.row, line=block.line, clocks=dict(times.states))
-    return Batch(numbers, texts, rejected, len(known), position)
+    return Batch(numbers, texts, rejected, len(ts_us), position)
 
 
 def _row(block: Block, at: int) -> str:
-    """A row as text, for the person who looks for it."""
+    """Return a row as text, for error reports."""
     return ",".join(column[at] for column in block.columns)
 
 
 def _is_header(plan: Plan, block: Block, at: int) -> bool:
-    """Whether a row is the header once more, as in files that were put together."""
+    """Return True if the row repeats the header, as happens in concatenated files."""
     return all(column[at].strip() == name for column, name in zip(block.columns, plan.table.header, strict=True))
 
 
 def _by_device(
     devices: Sequence[str] | None, rows: int, block: Block, rejected: list[Rejected]
 ) -> Iterator[tuple[str | None, Sequence[int] | None]]:
-    """Each device with its rows; None: all of them."""
+    """Yield each device with the indexes of its rows. None instead of indexes means all rows."""
     if not rows:
         return
     if devices is None:
         yield None, None
         return
     by_name: dict[str, list[int]] = {}
-    for at, name in enumerate(devices):
-        by_name.setdefault(name, []).append(at)
+    for row, name in enumerate(devices):
+        by_name.setdefault(name, []).append(row)
     nameless = by_name.pop("", [])
-    rejected += [Rejected(block.lines[at], _row(block, at), "it names no device") for at in nameless]
+    rejected += [Rejected(block.lines[row], _row(block, row), "it names no device") for row in nameless]
     if len(by_name) == 1 and len(next(iter(by_name.values()))) == rows:
         yield next(iter(by_name)), None
     else:
@@ -161,7 +161,7 @@ def _by_device(
 
 
 def _plain_numbers(column: ColumnPlan, cells: Sequence[str]) -> Sequence[str] | None:
-    """Cells that are nothing but numbers, as Python spells them; None where each has to be looked at."""
+    """Return the cells in a form that `float()` parses, or None if each cell must be converted separately."""
     if column.plain:
         return cells
     if column.decimal != "," or column.texts or column.missing or column.factors:
@@ -171,7 +171,7 @@ def _plain_numbers(column: ColumnPlan, cells: Sequence[str]) -> Sequence[str] | 
 
 
 class _Part:
-    """The readings of one device in some rows."""
+    """Collects the readings of one device from a block."""
 
     def __init__(self, plan: Plan, device: str | None) -> None:
         self._plan = plan
@@ -189,13 +189,13 @@ class _Part:
         cells: dict[int, Cells],
         rejected: list[Rejected],
     ) -> None:
-        """Take in rows of the block."""
+        """Add the given rows of the block, or all of them if `rows` is None."""
         if rows is not None:
-            ts = array("q", [ts[at] for at in rows])
+            ts = array("q", [ts[row] for row in rows])
         for column in self._plan.columns:
             values = block.columns[column.index]
             if rows is not None:
-                values = [values[at] for at in rows]
+                values = [values[row] for row in rows]
             codes = self._codes_of(column, block, rows, len(ts))
             numbers = _plain_numbers(column, values)
             if numbers is not None and self._add_plain(ts, codes, numbers):
@@ -207,25 +207,27 @@ class _Part:
         if index is None:
             return array("i", [names.setdefault(column.name, len(names))]) * count
         cells = block.columns[index]
-        wanted = cells if rows is None else [cells[at] for at in rows]
-        return array("i", [names.setdefault(cell.strip() or column.name, len(names)) for cell in wanted])
+        selected = cells if rows is None else [cells[row] for row in rows]
+        return array("i", [names.setdefault(cell.strip() or column.name, len(names)) for cell in selected])
 
     def _add_plain(self, ts: array[int], codes: array[int], values: Sequence[str]) -> bool:
-        """Add a column of nothing but numbers; False where there is something else."""
+        """Add a column that has only numbers and empty cells. Return False, adding nothing, if it has anything else."""
         try:
-            found = array("d", map(float, values))
+            numbers = array("d", map(float, values))
         except ValueError:
             filled = [bool(value) for value in values]
             try:
-                found = array("d", map(float, itertools.compress(values, filled)))
+                numbers = array("d", map(float, itertools.compress(values, filled)))
             except ValueError:
                 return False
             ts, codes = array("q", itertools.compress(ts, filled)), array("i", itertools.compress(codes, filled))
-        if found and not (min(found) > -_EXACT_MAX and max(found) < _EXACT_MAX and math.isfinite(math.fsum(found))):
+        if numbers and not (
+            min(numbers) > -_EXACT_MAX and max(numbers) < _EXACT_MAX and math.isfinite(math.fsum(numbers))
+        ):
             return False
         self._ts += ts
         self._codes += codes
-        self._values += found
+        self._values += numbers
         return True
 
     def _add_cells(
@@ -235,31 +237,31 @@ class _Part:
         codes: array[int],
         values: Sequence[str],
         cells: Cells,
-        place: tuple[Block, Sequence[int] | None, list[Rejected]],
+        context: tuple[Block, Sequence[int] | None, list[Rejected]],
     ) -> None:
-        for at, cell in enumerate(values):
+        for index, cell in enumerate(values):
             try:
                 number, text = cells[cell]
             except RejectError as error:
-                block, rows, rejected = place
-                line = block.lines[at if rows is None else rows[at]]
+                block, rows, rejected = context
+                line = block.lines[index if rows is None else rows[index]]
                 rejected.append(Rejected(line, cell, f"{column.name}: {error}"))
                 continue
             if number is not None:
-                self._ts.append(ts[at])
-                self._codes.append(codes[at])
+                self._ts.append(ts[index])
+                self._codes.append(codes[index])
                 self._values.append(number)
             if text is not None:
-                self._text_ts.append(ts[at])
-                self._text_codes.append(codes[at])
+                self._text_ts.append(ts[index])
+                self._text_codes.append(codes[index])
                 self._texts.append(text)
 
     def numbers(self) -> list[Readings]:
-        """Its numbers, when there are any."""
+        """Return the numeric readings as a list of one element, or an empty list."""
         return [Readings(self._device, self._ts, tuple(self._names), self._codes, self._values)] if self._ts else []
 
     def texts(self) -> list[Readings]:
-        """Its texts, when there are any."""
+        """Return the string readings as a list of one element, or an empty list."""
         if not self._texts:
             return []
         return [Readings(self._device, self._text_ts, tuple(self._names), self._text_codes, self._texts)]

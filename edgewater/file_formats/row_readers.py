@@ -1,6 +1,7 @@
-"""The rows of a file as lists of texts, in chunks, whatever its format.
+"""Read the rows of CSV, JSON, spreadsheet and Parquet files as strings, in chunks.
 
-A damaged line costs itself: a quote that finds no end, NUL bytes or a line cut by a power failure spoil no other row.
+A damaged line affects only itself. An unterminated quote, NUL bytes or a line truncated by a power failure do not
+corrupt other rows.
 """
 
 from __future__ import annotations
@@ -41,74 +42,76 @@ __all__ = [
 CHUNK_ROWS = 8192
 LINE_CHARACTERS_MAX = limits.MIB
 RECORD_LINES_MAX = 100
-"""A quoted cell that goes on over more lines was never meant to."""
+"""A quoted cell that spans more lines than this is treated as an unterminated quote."""
 JSON_VALUE_MAX = 64 * limits.MIB
 KEYS_MAX = 4096
 WORKBOOK_BYTES_MAX = 512 * limits.MIB
-"""Ten columns of a million rows, which is all that a sheet may have, are 310 MiB."""
+"""For comparison, ten columns of a million rows, the most rows that a sheet can have, take 310 MiB."""
 
 
 class Dialect(NamedTuple):
-    """How lines become cells. `delimiter` may be "spaces" (any number of them), "wide" (two or more) or "aligned"."""
+    """How lines are split into cells. `delimiter` may also be "spaces" (one or more), "wide" (two or more) or
+    "aligned".
+    """
 
     delimiter: str
     quote: str = '"'
     cuts: tuple[tuple[int, int], ...] = ()
-    """Where no line of an aligned table has anything but spaces: begin and end."""
+    """For an aligned table, the start and end of each gap between columns."""
 
 
 def cuts_of(lines: Sequence[str]) -> tuple[tuple[int, int], ...]:
-    """Where all of the lines have spaces, between two columns."""
+    """Return the ranges between columns in which all lines have spaces."""
     width = max(map(len, lines), default=0)
-    blank = [all(at >= len(line) or line[at].isspace() for line in lines) for at in range(width)]
-    edges = [at for at in range(1, width) if blank[at] != blank[at - 1]]
+    blank = [all(position >= len(line) or line[position].isspace() for line in lines) for position in range(width)]
+    edges = [position for position in range(1, width) if blank[position] != blank[position - 1]]
     if blank[:1] == [True]:
         edges = edges[1:]
     return tuple(zip(edges[::2], edges[1::2], strict=False))
 
 
 def _aligned(line: str, cuts: tuple[tuple[int, int], ...]) -> list[str]:
-    """The cells of an aligned line; the whole line where a cell reaches into the next column."""
-    found, begin = [], 0
+    """Split a fixed-width line into cells. Return the line as one cell if a value runs into the next column."""
+    cells, begin = [], 0
     for start, end in cuts:
         gap = line.find(" ", start, end)
         if gap < 0 and start < len(line.rstrip()):
             return [line]
-        found.append(line[begin : gap if gap >= 0 else start].strip())
+        cells.append(line[begin : gap if gap >= 0 else start].strip())
         begin = gap if gap >= 0 else end
-    return [*found, line[begin:].strip()]
+    return [*cells, line[begin:].strip()]
 
 
 class Chunk(NamedTuple):
-    """Some rows in order; row i begins in line `lines[i]` (or is the row of that number), from 1."""
+    """A run of rows. Row i starts on line (or has the row number) `lines[i]`, counted from 1."""
 
     rows: list[list[str]]
     lines: Sequence[int]
     bad: list[tuple[int, str, str]]
-    """Lines that are no rows: number, text, reason."""
+    """The number, text and reason of each malformed line."""
     next_line: int
     columns: list[Sequence[str]] | None = None
-    """In place of `rows`, where all lines are clean."""
+    """The cells by column, instead of `rows`, if the fast path could split all lines."""
 
 
-# -- text ----------------------------------------------------------------------------------------------------------
+# CSV and other delimited text
 
 
 def _lines(text: TextIO) -> Iterator[str]:
-    """Lines with their ends, LF, CR LF or CR; of one that is too long, its beginning."""
+    """Return the lines with their endings (LF, CR LF or CR). A line that is too long is truncated."""
     return chain.from_iterable(_pieces(text))
 
 
 def _pieces(text: TextIO) -> Iterator[Iterable[str]]:
     rest, dropping = "", False
-    while piece := text.read(limits.MIB):
+    while chunk := text.read(limits.MIB):
         if dropping:
-            end = re.search(r"\r\n?|\n", piece)
+            end = re.search(r"\r\n?|\n", chunk)
             if end is None:
                 continue
-            piece = piece[end.end() :]
+            chunk = chunk[end.end() :]
             dropping = False
-        data = rest + piece
+        data = rest + chunk
         cut = data.rfind("\n") + 1 or data.rfind("\r", 0, -1) + 1
         if not cut and len(data) > LINE_CHARACTERS_MAX:
             yield [data[:LINE_CHARACTERS_MAX] + "\n"]
@@ -130,7 +133,7 @@ def text_chunks(
     rows: int = CHUNK_ROWS,
     width: int = 0,
 ) -> Iterator[Chunk]:
-    """The rows of a text file behind a line; as columns where `width` is given and all lines of a chunk are clean."""
+    """Yield the rows after line `after_line`. If `width` is given, chunks of clean lines are returned as columns."""
     with text_of(path, content, encoding) as text:
         try:
             lines = _lines(text)
@@ -138,13 +141,13 @@ def text_chunks(
                 pass
             yield from csv_chunks(lines, dialect, after_line + 1, rows, width)
         except DAMAGED as error:
-            raise StopError(f"file {path} is damaged: {error}; get it anew") from None
+            raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
 
 
 def csv_chunks(
     source: Iterator[str], dialect: Dialect, number: int = 1, size: int = CHUNK_ROWS, width: int = 0
 ) -> Iterator[Chunk]:
-    """Rows of lines, the first of which has this number."""
+    """Split lines into chunks of rows. `number` is the line number of the first line."""
     split = _splitter(dialect)
     pending: list[str] = []
     while True:
@@ -186,7 +189,7 @@ def _csv_chunk(lines: list[str], dialect: Dialect, number: int, *, at_end: bool)
     except csv.Error:
         rows = []
     if dialect.delimiter == "|":
-        # As psql, mysql and Markdown rule their tables.
+        # Skip the horizontal rules in psql, mysql and Markdown tables.
         rows = [[] if len(row) == 1 and _RULE.fullmatch(row[0]) else row for row in rows]
     if len(rows) == len(lines):
         return Chunk(rows, range(number, number + len(lines)), [], number + len(lines)), []
@@ -194,7 +197,7 @@ def _csv_chunk(lines: list[str], dialect: Dialect, number: int, *, at_end: bool)
 
 
 def _careful_chunk(lines: list[str], dialect: Dialect, number: int, *, at_end: bool) -> tuple[Chunk, list[str]]:
-    """Where cells go on over lines, or a line is no CSV."""
+    """Parse lines with multi-line cells or invalid CSV. Also return the lines of an unfinished last row."""
     delimiter, quote = dialect.delimiter, dialect.quote
     rows: list[list[str]] = []
     starts: list[int] = []
@@ -218,14 +221,14 @@ def _careful_chunk(lines: list[str], dialect: Dialect, number: int, *, at_end: b
             if line.count(quote) % 2 or len(line) > limits.MIB // 8:
                 bad.append((number + begin, line, f"not CSV: {error}"))
             else:
-                # As `"21.5" ,"48"`: odd, and clear.
+                # A line such as `"21.5" ,"48"` is not strict CSV, but its meaning is clear.
                 rows.append(next(csv.reader([line], delimiter=delimiter, quotechar=quote), []))
                 starts.append(number + begin)
             begin += 1
     return Chunk(rows, starts, bad, number + len(lines)), []
 
 
-# -- JSON ----------------------------------------------------------------------------------------------------------
+# JSON
 
 _BETWEEN = re.compile(r"(?:[\s,\x1e\ufeff]+|(?:#|//)[^\n]*\n)*")
 
@@ -233,140 +236,154 @@ _BETWEEN = re.compile(r"(?:[\s,\x1e\ufeff]+|(?:#|//)[^\n]*\n)*")
 def json_chunks(
     path: Path, content: Content, encoding: str, size: int = CHUNK_ROWS
 ) -> Iterator[tuple[list[tuple[int, Any]], int]]:
-    """The objects of a file of JSON lines, of one array, or of objects one after another: (line, object) each, and the
-    last line that they reach. In an array its items are counted instead of lines.
+    """Yield chunks of (line, value) pairs, each with the number of its last line.
 
-    What is no JSON is given as the text of its line.
+    The file may be JSON lines, one array, or concatenated objects. In an array, items are counted instead of lines. A
+    line of invalid JSON is returned as a string.
     """
-    found: list[tuple[int, Any]] = []
+    values: list[tuple[int, Any]] = []
     line = 0
     names: list[str] = []
     with text_of(path, content, encoding) as text:
         try:
-            for line, each in _json_values(text):
-                value = each
+            for line, parsed in _json_values(text):
+                value = parsed
                 if isinstance(value, list):
-                    if not (names or found) and all(isinstance(cell, str) and cell[:1].isalpha() for cell in value):
+                    if not (names or values) and all(isinstance(cell, str) and cell[:1].isalpha() for cell in value):
                         names = value
                         continue
                     value = dict(zip(names, value, strict=True)) if len(names) == len(value) else value
-                # Objects of one line stay together, as long as they are not too many.
-                if len(found) >= size and (line > found[-1][0] or len(found) >= 4 * CHUNK_ROWS):
-                    yield found, line - 1
-                    found = []
-                found.append((line, value))
+                # Keep the objects of one line in the same chunk, unless there are too many.
+                if len(values) >= size and (line > values[-1][0] or len(values) >= 4 * CHUNK_ROWS):
+                    yield values, line - 1
+                    values = []
+                values.append((line, value))
         except DAMAGED as error:
-            raise StopError(f"file {path} is damaged: {error}; get it anew") from None
-    if found:
-        last = found[-1][1]
-        yield found, line + (last.count("\n", 0, -1) if isinstance(last, str) else 0)
+            raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
+    if values:
+        last = values[-1][1]
+        yield values, line + (last.count("\n", 0, -1) if isinstance(last, str) else 0)
 
 
 def _json_values(text: TextIO) -> Iterator[tuple[int, Any]]:
     decode = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=lambda _: "").raw_decode
     data = text.read(limits.MIB)
-    at = _BETWEEN.match(data).end()  # type: ignore[union-attr]  # it matches the empty text
-    array = data[at : at + 1] == "["
-    at += array
-    ended = False
-    line, counted = 1, 0
+    offset = _BETWEEN.match(data).end()  # type: ignore[union-attr]  # it matches the empty text
+    in_array = data[offset : offset + 1] == "["
+    offset += in_array
+    at_eof = False
+    line, lines_counted_to = 1, 0
     while True:
-        at = _BETWEEN.match(data, at).end()  # type: ignore[union-attr]
-        if not array:
-            line += data.count("\n", counted, at)
-        counted = at
-        if at >= len(data) or (array and data[at] == "]"):
-            if ended or (array and at < len(data)):
+        offset = _BETWEEN.match(data, offset).end()  # type: ignore[union-attr]
+        if not in_array:
+            line += data.count("\n", lines_counted_to, offset)
+        lines_counted_to = offset
+        if offset >= len(data) or (in_array and data[offset] == "]"):
+            if at_eof or (in_array and offset < len(data)):
                 return
-            data, at, counted = text.read(limits.MIB), 0, 0
-            ended = not data
+            data, offset, lines_counted_to = text.read(limits.MIB), 0, 0
+            at_eof = not data
             continue
         try:
-            value, end = decode(data, at)
+            value, end = decode(data, offset)
         except (json.JSONDecodeError, RecursionError):
-            # The value may go on in what was not read yet; a broken line of JSON lines ends with its line.
-            end_of_line = data.find("\n", at)
-            if (array or end_of_line < 0 or data[at] != "{") and not ended and len(data) - at < JSON_VALUE_MAX:
-                more = text.read(max(limits.MIB, len(data) - at))
-                data, at, counted, ended = data[at:] + more, 0, 0, not more
+            # The value may continue in the unread part of the file. In JSON lines, a broken value ends with its line.
+            end_of_line = data.find("\n", offset)
+            if (
+                (in_array or end_of_line < 0 or data[offset] != "{")
+                and not at_eof
+                and len(data) - offset < JSON_VALUE_MAX
+            ):
+                more = text.read(max(limits.MIB, len(data) - offset))
+                data, offset, lines_counted_to, at_eof = data[offset:] + more, 0, 0, not more
                 continue
-            if not array and not ended and _open_braces(data, at, end_of_line) and len(data) - at < JSON_VALUE_MAX:
-                more = text.read(max(limits.MIB, len(data) - at))
-                data, at, counted, ended = data[at:] + more, 0, 0, not more
+            if (
+                not in_array
+                and not at_eof
+                and _open_braces(data, offset, end_of_line)
+                and len(data) - offset < JSON_VALUE_MAX
+            ):
+                more = text.read(max(limits.MIB, len(data) - offset))
+                data, offset, lines_counted_to, at_eof = data[offset:] + more, 0, 0, not more
                 continue
             end = end_of_line + 1 if end_of_line >= 0 else len(data)
-            yield line, data[at:end]
-            line += array
-            at = end
+            yield line, data[offset:end]
+            line += in_array
+            offset = end
             continue
-        if end == len(data) and not ended and not isinstance(value, (dict, list)):
+        if end == len(data) and not at_eof and not isinstance(value, (dict, list)):
             more = text.read(limits.MIB)
-            data, at, counted, ended = data[at:] + more, 0, 0, not more
+            data, offset, lines_counted_to, at_eof = data[offset:] + more, 0, 0, not more
             continue
         yield line, value
-        line += array
-        at = end
+        line += in_array
+        offset = end
 
 
-def _open_braces(data: str, at: int, end: int) -> bool:
-    """Whether an object goes on behind its first line, as in JSON that is printed for people."""
-    line = data[at:end].rstrip()
+def _open_braces(data: str, start: int, end: int) -> bool:
+    """Return True if the object continues after its first line, as in pretty-printed JSON."""
+    line = data[start:end].rstrip()
     return line.endswith(("{", "[", ","))
 
 
 def rows_of(value: Any) -> list[dict[str, Any]]:
-    """The rows that a JSON value holds: itself, or those of the table inside it, each with what stands around it."""
+    """Return the rows in a JSON value: the value itself, or the rows of a nested table plus the scalars around it."""
     if isinstance(value, list):
-        return [{f"column {at}": each for at, each in enumerate(value, start=1)}]
+        return [{f"column {number}": member for number, member in enumerate(value, start=1)}]
     if not isinstance(value, dict):
         return []
-    if not any(isinstance(each, (list, dict)) for each in value.values()):
+    if not any(isinstance(member, (list, dict)) for member in value.values()):
         return [value]
     columns, cells = value.get("columns"), value.get("values", value.get("rows", value.get("data")))
     if isinstance(columns, list) and isinstance(cells, list) and all(isinstance(row, list) for row in cells):
-        names = [str(each.get("name", each)) if isinstance(each, dict) else str(each) for each in columns]
+        names = [str(member.get("name", member)) if isinstance(member, dict) else str(member) for member in columns]
         return [dict(zip(names, row, strict=False)) for row in cells]
-    lists = {key: each for key, each in value.items() if isinstance(each, list) and each}
-    around = {key: each for key, each in value.items() if not isinstance(each, (list, dict))}
-    objects = [key for key, each in lists.items() if all(isinstance(item, dict) for item in each)]
+    lists = {key: member for key, member in value.items() if isinstance(member, list) and member}
+    scalars = {key: member for key, member in value.items() if not isinstance(member, (list, dict))}
+    objects = [key for key, member in lists.items() if all(isinstance(item, dict) for item in member)]
     if len(objects) == 1:
-        return [{**around, **row} for item in lists[objects[0]] for row in rows_of(item)]
-    if not objects and len(lists) > 1 and len({len(each) for each in lists.values()}) == 1:
-        return [{**around, **dict(zip(lists, row, strict=True))} for row in zip(*lists.values(), strict=True)]
-    inner = [each for each in value.values() if isinstance(each, dict) and len(rows_of(each)) > 1]
+        return [{**scalars, **row} for item in lists[objects[0]] for row in rows_of(item)]
+    if not objects and len(lists) > 1 and len({len(member) for member in lists.values()}) == 1:
+        return [{**scalars, **dict(zip(lists, row, strict=True))} for row in zip(*lists.values(), strict=True)]
+    inner = [member for member in value.values() if isinstance(member, dict) and len(rows_of(member)) > 1]
     if len(inner) == 1:
-        return [{**around, **row} for row in rows_of(inner[0])]
+        return [{**scalars, **row} for row in rows_of(inner[0])]
     return [value]
 
 
 def flattened(value: dict[str, Any], prefix: str = "") -> dict[str, str]:
-    """{"boiler": {"temp": 61.5}} as {"boiler.temp": "61.5"}."""
-    found: dict[str, str] = {}
-    for key, each in value.items():
+    """Flatten {"boiler": {"temp": "61.5"}} to {"boiler.temp": "61.5"}."""
+    flat: dict[str, str] = {}
+    for key, member in value.items():
         name = prefix + key
-        if isinstance(each, str):
-            found[name] = each
-        elif isinstance(each, dict):
-            found.update(flattened(each, name + "."))
-        elif isinstance(each, list):
-            found.update(flattened({str(at): item for at, item in enumerate(each)}, name + "."))
+        if isinstance(member, str):
+            flat[name] = member
+        elif isinstance(member, dict):
+            flat.update(flattened(member, name + "."))
+        elif isinstance(member, list):
+            flat.update(flattened({str(index): item for index, item in enumerate(member)}, name + "."))
         else:
-            found[name] = "" if each is None else str(each).lower()
-    return found
+            flat[name] = "" if member is None else str(member).lower()
+    return flat
 
 
-# -- spreadsheets and Parquet --------------------------------------------------------------------------------------
+# Spreadsheets and Parquet
 
 
-def _library(name: str, path: Path, what: str) -> Any:
+def _library(name: str, path: Path, file_kind: str) -> Any:
     try:
         return importlib.import_module(name)
     except ImportError:
-        raise StopError(f"{path} is {what}, which needs another library: pip install 'edgewater[import]'") from None
+        raise StopError(
+            f"{path} is {file_kind}, which needs another library: pip install 'edgewater[import]'"
+        ) from None
 
 
 def excel_sheets(path: Path) -> dict[str, Callable[[], Iterator[list[str]]]]:
-    """The sheets of a workbook: name -> its rows. One sheet is in memory while it is read, up to WORKBOOK_BYTES_MAX."""
+    """Return, for each sheet's name, a function that yields its rows.
+
+    A sheet is held in memory while it is read, so the workbook's size is limited to WORKBOOK_BYTES_MAX.
+    """
     library = _library("python_calamine", path, "a spreadsheet")
     _check_size(path)
     try:
@@ -387,14 +404,17 @@ def excel_sheets(path: Path) -> dict[str, Callable[[], Iterator[list[str]]]]:
 
 
 def _check_size(path: Path) -> None:
-    """A sheet takes about twice its XML of memory, and the ZIP that a workbook is tells that size beforehand."""
+    """Reject a workbook that is too large.
+
+    A sheet needs about twice the size of its XML in memory, and the ZIP directory gives that size in advance.
+    """
     size = path.stat().st_size
     with contextlib.suppress(zipfile.BadZipFile), zipfile.ZipFile(path) as archive:
-        size = sum(each.file_size for each in archive.infolist() if each.filename.endswith(".xml"))
+        size = sum(entry.file_size for entry in archive.infolist() if entry.filename.endswith(".xml"))
     if size > WORKBOOK_BYTES_MAX:
         raise StopError(
-            f"{path} has {size / limits.MIB:,.0f} MiB of cells; of a spreadsheet {WORKBOOK_BYTES_MAX // limits.MIB:,} "
-            "are read at most: save its sheets as CSV, which may be of any size"
+            f"{path} has {size / limits.MIB:,.0f} MiB of cells; the limit for a spreadsheet is "
+            f"{WORKBOOK_BYTES_MAX // limits.MIB:,} MiB: save its sheets as CSV, which may be of any size"
         )
 
 
@@ -409,28 +429,28 @@ def _cell_text(cell: Any) -> str:
 
 
 def parquet_chunks(path: Path, after_row: int = 0, size: int = CHUNK_ROWS) -> Iterator[tuple[int, list[list[str]]]]:
-    """Its columns as texts, in chunks: (row number of the first, from 0; columns). The first chunk is the header."""
+    """Yield (zero-based number of the first row, string columns). The first chunk is the header, with the number -1."""
     pa = _library("pyarrow", path, "Parquet")
     pq = _library("pyarrow.parquet", path, "Parquet")
     try:
         with pq.ParquetFile(path) as file:
             yield -1, [[name] for name in _flat_names(file.schema_arrow, pa)]
-            at = 0
+            batch_start = 0
             for batch in file.iter_batches(batch_size=size):
-                if at + batch.num_rows > after_row:
-                    cut = batch.slice(max(0, after_row - at))
-                    table = pa.Table.from_batches([cut])
-                    while any(pa.types.is_struct(each.type) for each in table.schema):
+                if batch_start + batch.num_rows > after_row:
+                    remaining = batch.slice(max(0, after_row - batch_start))
+                    table = pa.Table.from_batches([remaining])
+                    while any(pa.types.is_struct(field.type) for field in table.schema):
                         table = table.flatten()
-                    yield max(at, after_row), [_texts(column, pa) for column in table.columns]
-                at += batch.num_rows
+                    yield max(batch_start, after_row), [_texts(column, pa) for column in table.columns]
+                batch_start += batch.num_rows
     except (pa.ArrowException, OSError) as error:
-        raise StopError(f"file {path} is damaged: {error}; get it anew") from None
+        raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
 
 
 def _flat_names(schema: Any, pa: Any) -> list[str]:
     table = schema.empty_table()
-    while any(pa.types.is_struct(each.type) for each in table.schema):
+    while any(pa.types.is_struct(field.type) for field in table.schema):
         table = table.flatten()
     return list(table.column_names)
 
@@ -441,12 +461,12 @@ def _texts(column: Any, pa: Any) -> list[str]:
         column = column.cast(kind.value_type)
         kind = column.type
     if pa.types.is_timestamp(kind) and kind.tz:
-        # Kept in UTC, whatever zone is shown.
+        # Arrow stores timestamps in UTC, whatever their zone is.
         column = column.cast(pa.timestamp(kind.unit)).cast(pa.string())
         return [text and text + "Z" for text in column.fill_null("").to_pylist()]
     try:
         texts = column.cast(pa.string())
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
         return ["" if value is None else str(value) for value in column.to_pylist()]
-    found: list[str] = texts.fill_null("").to_pylist()
-    return found
+    strings: list[str] = texts.fill_null("").to_pylist()
+    return strings

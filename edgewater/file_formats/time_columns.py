@@ -1,4 +1,4 @@
-"""Which column of a file says when its rows were, or which two or more, and in which zone."""
+"""Find the column or columns that hold each row's timestamp, and their time zone."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ _PARTS = (
     r"(?i:minutes?|min|mn|mi)|mm",
     r"(?i:seconds?|sec|ss|sekunde)",
 )
-"""Names of the columns where a time is written in parts."""
+"""Patterns for the column names of year, month, day, hour, minute and second."""
 
 
 def time_of(columns: Columns) -> TimePlan:
-    """Where the times are, and how they are spelled. Doubt: two ways fit."""
+    """Return the location and format of the timestamps. Raise AmbiguousFileError if several choices fit."""
     return _TimeColumns(columns).plan()
 
 
@@ -52,14 +52,14 @@ class _TimeColumns:
         if interval.column is not None and len(columns) == 1:
             columns.append(interval.column)
         unit, start_us, counted = "", 0, False
-        told = bool(self._options.time and columns[0].numbers and not columns[0].has_times)
-        if len(columns) == 1 and (columns[0].is_numeric or told):
+        chosen_by_user = bool(self._options.time and columns[0].numbers and not columns[0].has_times)
+        if len(columns) == 1 and (columns[0].is_numeric or chosen_by_user):
             unit, start_us, counted = self._numbers.unit_of(columns[0])
         order = ""
         if not unit:
             order = date_order(self._columns, columns, interval)
         return TimePlan(
-            indexes=tuple(each.index for each in columns),
+            indexes=tuple(column.index for column in columns),
             order=order,
             unit=unit,
             start_us=start_us,
@@ -72,62 +72,69 @@ class _TimeColumns:
     def _time_indexes(self) -> tuple[int, ...]:
         if self._options.time:
             return tuple(self._columns.index(name, "time") for name in self._options.time)
-        moments = [
-            each for each in self._columns.all if each.is_kind("moment") or self._numbers.is_epoch(each, named=True)
+        timestamps = [
+            column
+            for column in self._columns.all
+            if column.is_kind("moment") or self._numbers.is_epoch(column, named=True)
         ]
-        if len(moments) > 1:
-            # What says one time in all rows is no time of theirs, as _start and _stop of InfluxDB.
-            moments = [each for each in moments if len(each.survey.distinct) > 1] or moments
-        moments = self._distinct(moments)
-        if len(moments) == 1:
-            return (moments[0].index,)
-        if moments:
-            raise self._which([(each,) for each in moments])
+        if len(timestamps) > 1:
+            # A column with the same value in every row, such as InfluxDB's _start and _stop, is not the timestamp.
+            timestamps = [column for column in timestamps if len(column.survey.distinct) > 1] or timestamps
+        timestamps = self._distinct(timestamps)
+        if len(timestamps) == 1:
+            return (timestamps[0].index,)
+        if timestamps:
+            raise self._which([(column,) for column in timestamps])
         parts = self._parts()
         if parts:
             return parts
-        days = [each for each in self._columns.all if each.is_kind("day") or self._numbers.is_compact_day(each)]
-        clocks = [each for each in self._columns.all if each.is_kind("clock")]
+        days = [column for column in self._columns.all if column.is_kind("day") or self._numbers.is_compact_day(column)]
+        clocks = [column for column in self._columns.all if column.is_kind("clock")]
         if days and not clocks:
-            clocks = [each for each in self._columns.all if self._numbers.is_hour(each)]
+            clocks = [column for column in self._columns.all if self._numbers.is_hour(column)]
         if days:
-            ways: list[tuple[Column, ...]] = [(day, clock) for day in days for clock in clocks]
+            candidates: list[tuple[Column, ...]] = [(day, clock) for day in days for clock in clocks]
             if len(days) == len(clocks):
-                ways = list(zip(days, clocks, strict=True))
-            ways = ways or [(day,) for day in days]
-            if len(ways) == 1:
-                return tuple(each.index for each in ways[0])
-            raise self._which(ways)
-        periods = [each for each in self._columns.all if each.is_kind("period") or self._numbers.is_year(each)]
+                candidates = list(zip(days, clocks, strict=True))
+            candidates = candidates or [(day,) for day in days]
+            if len(candidates) == 1:
+                return tuple(column.index for column in candidates[0])
+            raise self._which(candidates)
+        periods = [column for column in self._columns.all if column.is_kind("period") or self._numbers.is_year(column)]
         if len(periods) == 1:
             return (periods[0].index,)
         if periods:
-            raise self._which([(each,) for each in periods])
+            raise self._which([(column,) for column in periods])
         return self._weak_time(clocks)
 
     def _parts(self) -> tuple[int, ...]:
-        """Columns of year, month, day and so on, as far as there are some in a row."""
-        numbers = [each for each in self._columns.all if each.numbers == each.filled > 0]
-        found = []
+        """Return the columns for year, month, day and so on, up to the first missing one. At least three are needed."""
+        numbers = [column for column in self._columns.all if column.numbers == column.filled > 0]
+        components = []
         for pattern in _PARTS:
             part = next(
-                (each for each in numbers if re.fullmatch(pattern, each.name.strip()) and each not in found), None
+                (
+                    column
+                    for column in numbers
+                    if re.fullmatch(pattern, column.name.strip()) and column not in components
+                ),
+                None,
             )
             if part is None:
                 break
-            found.append(part)
-        return tuple(each.index for each in found) if len(found) > 2 else ()
+            components.append(part)
+        return tuple(column.index for column in components) if len(components) > 2 else ()
 
     def _weak_time(self, clocks: list[Column]) -> tuple[int, ...]:
-        """A column of numbers that may be times."""
-        numbers = [each for each in self._columns.all if each.numbers >= 0.9 * each.filled > 0]
-        likely = [each for each in numbers if self._numbers.is_epoch(each, named=False)]
+        """As a last resort, return a numeric column that may hold timestamps."""
+        numbers = [column for column in self._columns.all if column.numbers >= 0.9 * column.filled > 0]
+        likely = [column for column in numbers if self._numbers.is_epoch(column, named=False)]
         if len(likely) == 1:
             return (likely[0].index,)
         if likely:
-            raise self._which([(each,) for each in likely])
-        named = [each for each in numbers if is_time_name(each.name)] or [
-            each for each in numbers if re.search(r"elapsed|second|sekund|^t$|^s$", each.name, re.IGNORECASE)
+            raise self._which([(column,) for column in likely])
+        named = [column for column in numbers if is_time_name(column.name)] or [
+            column for column in numbers if re.search(r"elapsed|second|sekund|^t$|^s$", column.name, re.IGNORECASE)
         ]
         if named:
             return (named[0].index,)
@@ -137,46 +144,48 @@ class _TimeColumns:
             )
         raise StopError(f"no column holds times; the columns are: {', '.join(map(quoted, self._columns.names[:20]))}")
 
-    def _which(self, ways: Sequence[Sequence[Column]]) -> Doubt:
+    def _which(self, candidates: Sequence[Sequence[Column]]) -> Doubt:
         answers = [
             Answer(
-                option=" ".join(f"--time {shlex.quote(each.name)}" for each in way),
+                option=" ".join(f"--time {shlex.quote(column.name)}" for column in candidate),
                 field="time",
-                value="\n".join(each.name for each in way),
+                value="\n".join(column.name for column in candidate),
                 meaning="",
             )
-            for way in ways
+            for candidate in candidates
         ]
-        names = ", ".join(quoted(each.name) for each in dict.fromkeys(itertools.chain(*ways)))
+        names = ", ".join(quoted(column.name) for column in dict.fromkeys(itertools.chain(*candidates)))
         return Doubt(f"which column is the time of a reading: {names}?", answers, self._survey)
 
     def _distinct(self, columns: list[Column]) -> list[Column]:
-        """Without those that say the same instants again, as a column in UTC beside one of local time."""
-        kept: list[Column] = []
-        for each in sorted(columns, key=lambda column: not self._knows_zone(column)):
-            if not any(self._same_instants(each, other) for other in kept):
-                kept.append(each)
-        return kept
+        """Drop columns that repeat the instants of another column, such as local time next to UTC."""
+        distinct: list[Column] = []
+        for candidate in sorted(columns, key=lambda column: not self._knows_zone(column)):
+            if not any(self._same_instants(candidate, other) for other in distinct):
+                distinct.append(candidate)
+        return distinct
 
     def _knows_zone(self, column: Column) -> bool:
         if column.is_numeric or _ZONE_IN_NAME.search(column.name):
             return True
         return any(re.search(r"(Z|[+-]\d\d:?\d\d|UTC|GMT)$", cell) for cell in column.examples)
 
-    def _same_instants(self, one: Column, other: Column) -> bool:
+    def _same_instants(self, first: Column, other: Column) -> bool:
         head = self._survey.head.columns
-        if head[one.index] == head[other.index]:
+        if head[first.index] == head[other.index]:
             return True
-        if self._knows_zone(one) == self._knows_zone(other):
+        if self._knows_zone(first) == self._knows_zone(other):
             return False
-        found = []
-        for column in (one, other):
+        timestamps = []
+        for column in (first, other):
             unit, start_us, _ = self._numbers.unit_of(column) if column.is_numeric else ("", 0, False)
             order = (self._survey.dates[column.index].orders or [""])[0] if column.index in self._survey.dates else ""
             plan = TimePlan(indexes=(column.index,), unit=unit, start_us=start_us, order=order)
-            found.append(Times(plan).read([head[column.index]]))
-        apart = {a - b for a, b in zip(*found, strict=True) if a is not None and b is not None}
-        return 0 < len(apart) <= 2 and all(us % 900_000_000 == 0 and abs(us) <= 14 * 3_600_000_000 for us in apart)
+            timestamps.append(Times(plan).read([head[column.index]]))
+        differences = {a - b for a, b in zip(*timestamps, strict=True) if a is not None and b is not None}
+        return 0 < len(differences) <= 2 and all(
+            us % 900_000_000 == 0 and abs(us) <= 14 * 3_600_000_000 for us in differences
+        )
 
     def _zone(self, columns: Sequence[Column], unit: str) -> str:
         if unit and unit not in LOCAL_UNITS:
@@ -185,17 +194,17 @@ class _TimeColumns:
             zone_of(self._options.timezone)
             return self._options.timezone
         for column in columns:
-            found = _ZONE_IN_NAME.search(column.name)
-            if found is not None:
-                minutes = offset_of((found[1] or "+0").replace(" ", "")) // 60_000_000
+            match = _ZONE_IN_NAME.search(column.name)
+            if match is not None:
+                minutes = offset_of((match[1] or "+0").replace(" ", "")) // 60_000_000
                 return (
                     f"{'-' if minutes < 0 else '+'}{abs(minutes) // 60:02}:{abs(minutes) % 60:02}" if minutes else "UTC"
                 )
         if not all(self._knows_zone(column) for column in columns):
-            named = {each.split(" ")[-1].lower() for column in columns for each in column.examples}
-            for name in sorted(named & SEVERAL_ZONES.keys()):
+            suffixes = {cell.split(" ")[-1].lower() for column in columns for cell in column.examples}
+            for name in sorted(suffixes & SEVERAL_ZONES.keys()):
                 raise self._which_zone(name)
-            self._columns.notes.append("the file says no zone for its times: they are taken as UTC (--timezone)")
+            self._columns.notes.append("the file's times have no zone: they are taken as UTC (--timezone)")
         return "UTC"
 
     def _which_zone(self, name: str) -> Doubt:
@@ -203,4 +212,4 @@ class _TimeColumns:
             Answer(option=f"--timezone {zone}", field="timezone", value=zone, meaning="")
             for zone in SEVERAL_ZONES[name]
         ]
-        return Doubt(f"its times are of {name.upper()}, which means several zones", answers, self._survey)
+        return Doubt(f"its times are in {name.upper()}, which can mean several zones", answers, self._survey)

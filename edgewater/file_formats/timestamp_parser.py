@@ -1,10 +1,10 @@
-"""A column of times as microseconds since 1970 UTC, as a plan says it is spelled.
+"""Parse a file's timestamps into microseconds since 1970 UTC, according to its plan.
 
-Texts repeat: a day's date stands in all of its rows, a time of day in each day. So both are read once and looked up;
-where there are seconds, minutes and seconds are, which are far fewer.
+Dates repeat across rows and times of day repeat across days, so each distinct text is parsed once and cached. If the
+timestamps have seconds, the minute and the seconds are cached separately, which needs far fewer entries.
 
-An hour that a zone has twice, when its clocks go back, is told apart by the order of rows: the second time begins where
-a device's rows step back. One that it does not have, when they go forward, is no time (`Timeline.gap_us`).
+When daylight saving time ends, an hour occurs twice. The second occurrence starts where a device's timestamps step
+back. When it starts, an hour is skipped, and timestamps in that hour are invalid (see `TimestampParser.gap_us`).
 """
 
 from __future__ import annotations
@@ -32,22 +32,22 @@ UNITS = {
     "days": Decimal(DAY_US),
     "ticks": Decimal("0.1"),
 }
-"""Unit -> microseconds. A tick is that of .NET: 100 nanoseconds."""
+"""The length of each unit. A .NET tick is 100 nanoseconds."""
 LOCAL_UNITS = frozenset({"days", "ticks"})
-"""What counts from a midnight of the clock on the wall, not from one in UTC."""
+"""The units that count in local time instead of UTC."""
 _REMEMBERED_MAX = 100_000
-"""Texts that a cache holds."""
 _HOUR_US = 3_600_000_000
 _MINUTE = re.compile(r"(?:[01]?\d|2[0-3]):[0-5]\d", re.ASCII)
 _SECOND = re.compile(r":([0-5]\d)(?:\.(\d{1,12}))?(Z|[+-]\d\d:?\d\d)?", re.ASCII)
-"""What follows the minute, in its commonest spelling: any minute can have it."""
-_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - times by a clock on the wall are added to it
+"""Matches the most common format of what follows the minute: seconds, a fraction and a zone."""
+_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - local times are added to it
 _State = tuple[int, int, int]
-"""Of a device on the day of a change: its last time by the clock, 1 in the second of two equal hours, its last step."""
+"""A device's state on a daylight saving day: its last local time, its fold (1 in the repeated hour) and its last step.
+"""
 
 
 def zone_of(name: str) -> tzinfo:
-    """The zone of an IANA name or of an offset as +01:00; SettingsError names those that are spelled alike."""
+    """Return the zone for an IANA name or an offset such as +01:00. Raise SettingsError if it is unknown."""
     import zoneinfo
 
     if not name or name.upper() == "UTC":
@@ -59,20 +59,21 @@ def zone_of(name: str) -> tzinfo:
             raise SettingsError(f"timezone {quoted(name)}: {error}; write it as +01:00 or Europe/Berlin") from None
     try:
         return zoneinfo.ZoneInfo(name)
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError, RecursionError):  # the last: looked for as a module
-        known = {zone.lower(): zone for zone in zoneinfo.available_timezones()}
-    if not known:
+    # zoneinfo can raise RecursionError when it tries to import the name as a module.
+    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError, RecursionError):
+        zones = {zone.lower(): zone for zone in zoneinfo.available_timezones()}
+    if not zones:
         raise SettingsError(f"timezone {quoted(name)}: this machine has no time zones; install tzdata")
-    ends = sorted(zone for lowered, zone in known.items() if lowered.rpartition("/")[2] == name.lower())
-    near = [known[found] for found in difflib.get_close_matches(name.lower(), known, n=3)]
-    hint = " or ".join((ends or near)[:3])
+    same_city = sorted(zone for lowered, zone in zones.items() if lowered.rpartition("/")[2] == name.lower())
+    similar = [zones[match] for match in difflib.get_close_matches(name.lower(), zones, n=3)]
+    hint = " or ".join((same_city or similar)[:3])
     raise SettingsError(
         f"there is no timezone {quoted(name)}; " + (f"did you mean {hint}?" if hint else "write it as Europe/Berlin")
     )
 
 
 class _Texts(dict[str, int]):
-    """Text -> what it was read as. ValueError for what cannot be read."""
+    """A cache of parsed texts. Looking up an unparsable text raises ValueError."""
 
     def __init__(self, read: Callable[[str], int]) -> None:
         self._read = read
@@ -80,8 +81,8 @@ class _Texts(dict[str, int]):
     def __missing__(self, text: str) -> int:
         if len(self) >= _REMEMBERED_MAX:
             self.clear()
-        found = self[text] = self._read(text)
-        return found
+        value = self[text] = self._read(text)
+        return value
 
 
 def _naive(text: str, *, iso: bool) -> int:
@@ -99,15 +100,15 @@ def _aware(text: str, *, iso: bool) -> int:
 
 
 def _second(text: str, *, aware: bool) -> int:
-    found = _SECOND.fullmatch(text)
-    if found is None or (found[3] is not None) != aware:
+    match = _SECOND.fullmatch(text)
+    if match is None or (match[3] is not None) != aware:
         raise ValueError("it is spelled otherwise")
-    offset_us = offset_of(found[3]) if aware else 0
-    return int(found[1]) * SECOND_US + int((found[2] or "0")[:6].ljust(6, "0")) - offset_us
+    offset_us = offset_of(match[3]) if aware else 0
+    return int(match[1]) * SECOND_US + int((match[2] or "0")[:6].ljust(6, "0")) - offset_us
 
 
 def _joined(columns: Sequence[Sequence[str]]) -> list[list[str]]:
-    """Columns of year, month, day, hour, minute and second as one of dates and one of times of day."""
+    """Combine columns of year, month, day, hour, minute and second into a date column and a time-of-day column."""
     days = ["-".join(map(str.strip, row)) for row in zip(*columns[:3], strict=True)]
     clocks = [":".join(cell.strip().zfill(2) for cell in row) for row in zip(*columns[3:], strict=True)] or [
         "0:00"
@@ -116,7 +117,7 @@ def _joined(columns: Sequence[Sequence[str]]) -> list[list[str]]:
 
 
 class Times:
-    """Reads a file's times in their order; `states` is what `Position` keeps of it."""
+    """Parses a file's timestamps in row order. `states` is saved in `FilePosition` so that reading can resume."""
 
     def __init__(self, plan: TimePlan, states: dict[str, _State] | None = None) -> None:
         self._plan = plan
@@ -135,16 +136,16 @@ class Times:
         self._fixed_us = None if fixed is None else fixed // timedelta(microseconds=1)
         self.states = dict(states or {})
         self.gap_us = -1
-        """How far into an hour that does not exist the times reach; -1: there are none."""
+        """How far the timestamps reach into an hour that daylight saving time skipped, or -1 if none does."""
         self.gap_text = ""
         self.winter_offset_hours = 0
         self.twice: set[int] = set()
-        """Days on which an hour stood twice."""
+        """The days on which the file contains the repeated hour twice."""
 
-    # -- texts -------------------------------------------------------------------------------------------------
+    # Timestamps as text
 
     def read(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None = None) -> list[int | None]:
-        """The times of some rows; None for what is none (`reason` says why). `keys`: the device of each row."""
+        """Return each row's timestamp, or None if it is invalid (see `explain_invalid`). `keys` are the rows' devices."""
         if self._plan.unit:
             local = [self._number(cell) for cell in columns[0]] if self._plan.unit else []
             if self._plan.unit not in LOCAL_UNITS or self._plan.counted:
@@ -154,17 +155,17 @@ class Times:
             return [self._in_day(day, number) for day, number in zip(*columns, strict=True)]
         if len(columns) > 2:
             columns = _joined(columns)
-        for look_up in (self._by_minutes, self._by_clocks):
+        for fast_path in (self._by_minutes, self._by_clocks):
             for aware in (False, True):
                 try:
-                    found = look_up(columns, aware=aware)
+                    timestamps = fast_path(columns, aware=aware)
                 except ValueError:
                     continue
-                return found if aware else self._from_wall(found, keys)
+                return timestamps if aware else self._from_wall(timestamps, keys)
         return self._one_by_one(columns, keys)
 
     def _by_minutes(self, columns: Sequence[Sequence[str]], *, aware: bool) -> list[int | None]:
-        """Where several rows have one minute, and end alike, as :15 or :15.250Z. ValueError: elsewhere."""
+        """Parse rows that share minutes and end alike (:15 or :15.250Z). Raise ValueError for other rows."""
         cells = columns[-1]
         first = cells[0] if cells else ""
         cut = first.find(":") + 3 - len(first)
@@ -178,7 +179,7 @@ class Times:
         return [days[day] + minutes[cell[:cut]] + seconds[cell[cut:]] for day, cell in zip(*columns, strict=True)]
 
     def _minute(self, text: str, mark: str) -> int:
-        """2024-03-13 08:00, or 08:00 where there is no mark."""
+        """Parse 2024-03-13 08:00 with the separator `mark`, or just 08:00 if `mark` is empty."""
         day, _, clock = text.partition(mark) if mark else ("", "", text)
         if _MINUTE.fullmatch(clock) is None:
             raise ValueError("it is spelled otherwise")
@@ -200,15 +201,14 @@ class Times:
         return [days[day] + clocks[clock] for cell in cells for day, _, clock in (cell.partition(mark),)]
 
     def _in_day(self, day: str, number: str) -> int | None:
-        """The beginning of a numbered interval. Those of a day count on when its clocks change, so it has 23 or 25
-        hours of them."""
+        """Return the start of a numbered interval. A daylight saving day has 23 or 25 hours of intervals."""
         try:
             midnight = self._days[day]
-            passed = (int(number) - self._plan.first_interval) * self._plan.interval_us
+            elapsed_us = (int(number) - self._plan.first_interval) * self._plan.interval_us
         except ValueError:
             return None
         begin, end = (us - self._offset(us, 0) for us in (midnight, midnight + DAY_US))
-        return begin + passed if 0 <= passed < end - begin else None
+        return begin + elapsed_us if 0 <= elapsed_us < end - begin else None
 
     def _one(self, cells: Sequence[str]) -> Clock:
         if len(cells) == 1:
@@ -220,26 +220,26 @@ class Times:
         return Clock(self._days[cells[0]] + clock.us, clock.offset_us)
 
     def _one_by_one(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None) -> list[int | None]:
-        found: list[int | None] = []
+        aware: list[int | None] = []
         naive: list[int | None] = []
         for cells in zip(*columns, strict=True):
             try:
                 us, offset_us = self._one(cells)
             except ValueError:
                 us, offset_us = None, None
-            found.append(None if us is None or offset_us is None else us - offset_us)
+            aware.append(None if us is None or offset_us is None else us - offset_us)
             naive.append(us if offset_us is None else None)
-        walls = self._from_wall(naive, keys)
-        return [wall if us is None else us for us, wall in zip(found, walls, strict=True)]
+        converted = self._from_wall(naive, keys)
+        return [converted_us if us is None else us for us, converted_us in zip(aware, converted, strict=True)]
 
     def reason(self, cells: Sequence[str]) -> str:
-        """Why these cells of one row are no time."""
+        """Return the reason why these cells of one row are not a valid timestamp."""
         if not any(cell.strip() for cell in cells):
             return "the time is missing"
         if self._plan.interval_us:
             return f"{quoted(cells[1])} of {quoted(cells[0])} is no interval of a day"
         if len(cells) > 2:
-            cells = [each[0] for each in _joined([[cell] for cell in cells])]
+            cells = [column[0] for column in _joined([[cell] for cell in cells])]
         try:
             if self._plan.unit:
                 return f"time {quoted(cells[0])} is no number, or outside the years 1 to 9999"
@@ -248,7 +248,7 @@ class Times:
             return f"time: {error}"
         return f"{_EPOCH + timedelta(microseconds=us)} does not exist in {self._plan.zone}: the clocks went forward"
 
-    # -- numbers -----------------------------------------------------------------------------------------------
+    # Numeric timestamps
 
     def _number(self, cell: str) -> int | None:
         unit = self._plan.unit
@@ -261,47 +261,50 @@ class Times:
             return None
         return us if TIME_US_MIN <= us <= TIME_US_MAX else None
 
-    # -- the clock on the wall ---------------------------------------------------------------------------------
+    # Local time and daylight saving time
 
     def _from_wall(self, local: list[int | None], keys: Sequence[str] | None) -> list[int | None]:
-        """From times by a clock in the plan's zone to UTC."""
+        """Convert local times in the plan's zone to UTC."""
         fixed = self._fixed_us
         if fixed == 0:
             return local
         if fixed is not None:
             return [None if us is None else us - fixed for us in local]
-        found: list[int | None] = []
+        timestamps: list[int | None] = []
         offsets = self._offsets
-        for at, us in enumerate(local):
+        for row, us in enumerate(local):
             if us is None:
-                found.append(None)
+                timestamps.append(None)
                 continue
             day = us // DAY_US
             offset = offsets[day] if day in offsets else self._offset_of_day(day)
             if offset is not None:
-                found.append(us - offset)
+                timestamps.append(us - offset)
             else:
-                found.append(self._on_a_day_of_change(us, "" if keys is None else keys[at]))
+                timestamps.append(self._on_a_day_of_change(us, "" if keys is None else keys[row]))
         if local and local[-1] is not None and offsets[local[-1] // DAY_US] is not None:
             self.states.clear()
-        return found
+        return timestamps
 
     def _offset_of_day(self, day: int) -> int | None:
-        """The offset that holds all day, or None."""
+        """Return the UTC offset of a day, or None if it changes during that day."""
         times = (day * DAY_US, day * DAY_US + DAY_US // 2, (day + 1) * DAY_US - 1)
-        found = {self._offset(us, fold) for us in times for fold in (0, 1)}
-        self._offsets[day] = offset = found.pop() if len(found) == 1 else None
+        offsets = {self._offset(us, fold) for us in times for fold in (0, 1)}
+        self._offsets[day] = offset = offsets.pop() if len(offsets) == 1 else None
         return offset
 
     def _both_offsets(self, us: int) -> tuple[int, int]:
-        """Before and behind a change of the clocks; twice the same elsewhere. They change at full minutes."""
+        """Return the UTC offsets for fold 0 and fold 1. They differ only in a skipped or repeated hour.
+
+        Offsets change at whole minutes, so they are cached by minute.
+        """
         minute = us // 60_000_000
-        found = self._by_minute.get(minute)
-        if found is None:
+        offsets = self._by_minute.get(minute)
+        if offsets is None:
             if len(self._by_minute) >= _REMEMBERED_MAX:
                 self._by_minute.clear()
-            found = self._by_minute[minute] = (self._offset(us, 0), self._offset(us, 1))
-        return found
+            offsets = self._by_minute[minute] = (self._offset(us, 0), self._offset(us, 1))
+        return offsets
 
     def _offset(self, us: int, fold: int) -> int:
         wall = (_EPOCH + timedelta(microseconds=us)).replace(tzinfo=self._zone, fold=fold)
@@ -320,21 +323,21 @@ class Times:
         return us - (second if fold else first)
 
     def _second_time(self, us: int, last: int, fold: int, step: int) -> int:
-        """Whether a time in an hour that comes twice is in the second one."""
+        """Return 1 if a time in the repeated hour belongs to its second occurrence, otherwise 0."""
         day = us // DAY_US
-        before, behind = self._both_offsets(last)
-        inside = before > behind and last // DAY_US == day
+        before, after = self._both_offsets(last)
+        inside = before > after and last // DAY_US == day
         forward = -1 if self._plan.descending else 1
         if not inside:
             return int(self._plan.descending and day in self._plan.twice)
-        # Hourly rows repeat the time itself; rows that come more often step back.
+        # Hourly rows repeat the same time, while more frequent rows step back.
         if (us - last) * forward < 0 or (us == last and step >= _HOUR_US):
             self.twice.add(day)
             return 0 if self._plan.descending else 1
         return fold
 
     def _note_gap(self, us: int, first: int) -> None:
-        # The gap begins where the offset before it would still hold.
+        # Walk back to the start of the skipped hour.
         begin = us
         while self._offset(begin - 60_000_000, 0) < self._offset(begin - 60_000_000, 1):
             begin -= 60_000_000
@@ -345,7 +348,9 @@ class Times:
 
 
 def _of_days(days: Decimal) -> int:
-    """Microseconds of a spreadsheet's days, whose fraction is rounded: to the full second that it can stand for."""
+    """Convert a spreadsheet's serial days to microseconds, rounding to a whole second if the fraction's precision
+    allows.
+    """
     seconds = days * 86_400
     digits = max(0, -int(days.as_tuple().exponent))
     if abs(seconds - round(seconds)) * 10**digits <= 43_200:

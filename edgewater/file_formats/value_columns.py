@@ -1,4 +1,4 @@
-"""Which columns are readings, what they are called, and how their numbers are spelled."""
+"""Choose the columns that hold readings, and detect their names, units and number formats."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _UNIT_IN_NAME = re.compile(r"[(\[]\s*\*?([^()\[\]]{1,12}?)\s*[)\]]|,\s*([^\s,()]
 
 
 class ReadingColumns:
-    """Chooses them among the columns of a file."""
+    """Chooses and plans the value columns of a file."""
 
     def __init__(self, columns: Columns) -> None:
         self._columns = columns
@@ -40,24 +40,24 @@ class ReadingColumns:
         self._notes = columns.notes
         self._are_texts = columns.survey.table.format == "csv"
 
-    def chosen(self, taken: set[int]) -> tuple[int | None, list[Column]]:
-        """The column that names readings, where there is one, and those with values."""
-        rest = [each for each in self._columns.all if each.index not in taken and each.filled]
+    def chosen(self, used_indexes: set[int]) -> tuple[int | None, list[Column]]:
+        """Return the index of the column that names the readings (None for wide format), and the value columns."""
+        remaining = [column for column in self._columns.all if column.index not in used_indexes and column.filled]
         options = self._options
         if options.name_column:
             name = self._columns.index(options.name_column, "name-column")
             if options.value_column:
                 return name, [self._columns.all[self._columns.index(options.value_column, "value-column")]]
-            numbers = [each for each in rest if each.index != name and each.numbers > 0.5 * each.filled]
+            numbers = [column for column in remaining if column.index != name and column.numbers > 0.5 * column.filled]
             if len(numbers) != 1:
                 raise SettingsError(
                     f"--name-column {quoted(options.name_column)}: name the values' --value-column, too"
                 )
             return name, numbers
-        found = self._long_format(rest)
-        if found is not None:
-            name_column, value = found
-            others = [each.name for each in rest if each not in found]
+        long_format = self._long_format(remaining)
+        if long_format is not None:
+            name_column, value = long_format
+            others = [column.name for column in remaining if column not in long_format]
             if others:
                 self._notes.append(
                     f"each row is a reading named by {quoted(name_column.name)}; left out: {', '.join(others)}"
@@ -65,81 +65,88 @@ class ReadingColumns:
             return name_column.index, [value]
         if options.columns:
             return None, [self._columns.all[self._columns.index(name, "columns")] for name in options.columns]
-        if rest and self._is_row_number(rest[0]):
-            self._notes.append(f"left out: column {rest[0].index + 1}, which numbers the rows")
-            rest = rest[1:]
-        return None, rest
+        if remaining and self._is_row_number(remaining[0]):
+            self._notes.append(f"left out: column {remaining[0].index + 1}, which numbers the rows")
+            remaining = remaining[1:]
+        return None, remaining
 
-    def of_numbers(self, taken: set[int]) -> list[Column]:
-        """The columns of numbers, or those that the user wants. StopError: there are none."""
-        wanted = [self._columns.all[self._columns.index(name, "columns")] for name in self._options.columns]
-        for each in wanted:
-            if each.index in taken:
-                raise StopError(f"--columns: {quoted(each.name)} is already the time or the device")
-            if each.filled and not each.numbers + each.switches:
-                raise StopError(f"--columns: {quoted(each.name)} has no number, but {quoted(each.examples[0])}")
+    def of_numbers(self, used_indexes: set[int]) -> list[Column]:
+        """Return the columns that the user requested, or else all numeric ones. Raise StopError if there are none."""
+        requested = [self._columns.all[self._columns.index(name, "columns")] for name in self._options.columns]
+        for column in requested:
+            if column.index in used_indexes:
+                raise StopError(f"--columns: {quoted(column.name)} is already the time or the device")
+            if column.filled and not column.numbers + column.switches:
+                raise StopError(f"--columns: {quoted(column.name)} has no number, but {quoted(column.examples[0])}")
         header = self._survey.table.header
-        found = wanted or [
-            each
-            for each in self._columns.all
-            if each.index not in taken and header[each.index] and 2 * (each.numbers + each.switches) >= each.filled > 0
+        numeric = requested or [
+            column
+            for column in self._columns.all
+            if column.index not in used_indexes
+            and header[column.index]
+            and 2 * (column.numbers + column.switches) >= column.filled > 0
         ]
-        if not found:
+        if not numeric:
             names = ", ".join(self._columns.names[:20])
             raise StopError(f"{self._survey.file} has no numeric column beside the time; the columns are: {names}")
-        return found
+        return numeric
 
     def ask_for_devices(self, time: TimePlan, values: Sequence[Column]) -> None:
-        """Doubt where rows of one time are told apart by a column: readings of several things would become one's."""
+        """Raise AmbiguousFileError if rows share timestamps and a column tells them apart.
+
+        Otherwise the readings of several devices would be imported as those of one.
+        """
         head = self._survey.head.columns
         rows: dict[tuple[str, ...], list[int]] = {}
-        for at, moment in enumerate(zip(*(head[index] for index in time.indexes), strict=True)):
-            if moment[0]:
-                rows.setdefault(moment, []).append(at)
-        shared = [found for found in rows.values() if len(found) > 1]
+        for row, timestamp in enumerate(zip(*(head[index] for index in time.indexes), strict=True)):
+            if timestamp[0]:
+                rows.setdefault(timestamp, []).append(row)
+        shared = [row_indexes for row_indexes in rows.values() if len(row_indexes) > 1]
         if len(shared) < 2 or 2 * len(shared) < len(rows):
             return
-        for each in values:
-            if not NAMES_OF_THINGS.search(each.name) and each.numbers > 0.5 * each.filled:
+        for column in values:
+            if not NAMES_OF_THINGS.search(column.name) and column.numbers > 0.5 * column.filled:
                 continue
-            texts = head[each.index]
-            groups = [{texts[at] for at in found} for found in shared]
-            if all(len(group) == len(found) for group, found in zip(groups, shared, strict=True)) and (
+            texts = head[column.index]
+            groups = [{texts[row] for row in row_indexes} for row_indexes in shared]
+            if all(len(group) == len(row_indexes) for group, row_indexes in zip(groups, shared, strict=True)) and (
                 len(groups[0] & groups[1]) * 2 > len(groups[0])
             ):
-                name = shlex.quote(each.name)
+                name = shlex.quote(column.name)
                 answers = [
                     Answer(
                         option=f"--device-column {name}",
                         field="device_column",
-                        value=each.name,
-                        meaning=f"each {each.name} is a device",
+                        value=column.name,
+                        meaning=f"each {column.name} is a device",
                     )
                 ]
-                if sum(other.numbers > 0.5 * other.filled for other in values if other is not each) == 1:
+                if sum(other.numbers > 0.5 * other.filled for other in values if other is not column) == 1:
                     answers.append(
                         Answer(
                             option=f"--name-column {name}",
                             field="name_column",
-                            value=each.name,
-                            meaning=f"each {each.name} is a reading of one device",
+                            value=column.name,
+                            meaning=f"each {column.name} is a reading of one device",
                         )
                     )
                 when = " ".join(head[index][shared[0][0]] for index in time.indexes)
-                subject = f"{len(shared[0])} rows have the time {when}, told apart by {quoted(each.name)}"
+                subject = f"{len(shared[0])} rows have the time {when}, told apart by {quoted(column.name)}"
                 raise Doubt(subject, answers, self._survey)
 
     def _long_format(self, rest: Sequence[Column]) -> tuple[Column, Column] | None:
-        values = [each for each in rest if _VALUE.fullmatch(each.name.strip())]
+        values = [column for column in rest if _VALUE.fullmatch(column.name.strip())]
         if len(values) != 1:
             return None
-        texts = [each for each in rest if each is not values[0] and each.numbers < 0.5 * each.filled]
-        names = [each for each in texts if _NAMES_OF_READINGS.search(each.name)]
+        texts = [column for column in rest if column is not values[0] and column.numbers < 0.5 * column.filled]
+        names = [column for column in texts if _NAMES_OF_READINGS.search(column.name)]
         if len(names) > 1:
-            names = [each for each in names if len(each.survey.distinct) > 1] or names[:1]
+            names = [column for column in names if len(column.survey.distinct) > 1] or names[:1]
         if not names and not self._options.device_column:
             names = [
-                each for each in texts if _NAMES_OF_SENSORS.search(each.name) and len(each.survey.distinct - {""}) > 1
+                column
+                for column in texts
+                if _NAMES_OF_SENSORS.search(column.name) and len(column.survey.distinct - {""}) > 1
             ]
         return (names[0], values[0]) if len(names) == 1 else None
 
@@ -150,18 +157,18 @@ class ReadingColumns:
         return all(cell.isdigit() for cell in cells) and all(int(b) - int(a) == 1 for a, b in itertools.pairwise(cells))
 
     def planned(self, columns: Sequence[Column]) -> tuple[ColumnPlan, ...]:
-        marks = {each.index: marks_of(shape.strip() for shape in each.survey.shapes) for each in columns}
-        proven = Counter(mark for each in marks.values() if len(each.proven) == 1 for mark in each.proven)
+        marks = {column.index: marks_of(shape.strip() for shape in column.survey.shapes) for column in columns}
+        proven = Counter(mark for column in marks.values() if len(column.proven) == 1 for mark in column.proven)
         return tuple(
-            self._value_column(each, marks[each.index], self._decimal(each, marks[each.index], proven))
-            for each in columns
+            self._value_column(column, marks[column.index], self._decimal(column, marks[column.index], proven))
+            for column in columns
         )
 
     def _value_column(self, column: Column, marks: Marks, decimal: str) -> ColumnPlan:
-        survey = column.survey
+        profile = column.survey
         words = sum(
             count
-            for shape, count in survey.shapes.items()
+            for shape, count in profile.shapes.items()
             if shape.strip().lower() not in MISSING | SWITCHES | {""} and not is_number(unit_of(shape.strip())[0])
         )
         units = marks.units - {""}
@@ -172,15 +179,15 @@ class ReadingColumns:
             factors = factors_of(units)
             unit = next(iter(factors), "")
             mixed = ", ".join(sorted(units))
-            what = f"all are given in {unit}" if factors else "its cells are kept as texts"
-            self._notes.append(f"column {quoted(column.name)} has {mixed}: {what}")
+            handling = f"all are given in {unit}" if factors else "its cells are kept as texts"
+            self._notes.append(f"column {quoted(column.name)} has {mixed}: {handling}")
         unit = unit or (line_units[column.index] if column.index < len(line_units) else "") or _unit_in(column.name)
         plain = decimal == "." and all(
             re.fullmatch(r"-?9{1,15}(\.9{1,17})?|", shape) and not (UNDECIDED.fullmatch(shape) and "," in shape)
-            for shape in survey.shapes
+            for shape in profile.shapes
         )
         missing = self._missing(column)
-        texts = words + survey.other_cells > 0.5 * column.filled or _are_codes(column)
+        texts = words + profile.other_cells > 0.5 * column.filled or _are_codes(column)
         return ColumnPlan(
             name=column.name,
             index=column.index,
@@ -188,36 +195,36 @@ class ReadingColumns:
             decimal=decimal,
             factors=factors,
             missing=missing,
-            plain=plain and not survey.other_cells and not missing,
+            plain=plain and not profile.other_cells and not missing,
             texts=texts or (len(units) > 1 and not factors),
         )
 
     def _missing(self, column: Column) -> str:
-        """The numbers that mean "no reading". Doubt: one may be a reading."""
-        survey, given = column.survey, self._options.missing
+        """Return the numbers that mean "no reading". Raise AmbiguousFileError if they could be real readings."""
+        profile, given = column.survey, self._options.missing
         if given:
             marks = [mark.replace(",", ".") for mark in given if mark != "none"]
             if not all(map(is_float, marks)):
                 raise SettingsError(f"--missing is {quoted(', '.join(given))}; give numbers as -999, or none")
             return " ".join(marks)
-        if not survey.nines:
+        if not profile.nines:
             return ""
-        marks = sorted(survey.nines)
-        if survey.large_negative:
+        marks = sorted(profile.nines)
+        if profile.large_negative:
             answers = [
                 Answer(
                     option=f"--missing={marks[0]}", field="missing", value="\n".join(marks), meaning="no reading there"
                 ),
                 Answer(option="--missing none", field="missing", value="none", meaning=f"{marks[0]} is a reading"),
             ]
-            name, other = quoted(column.name), survey.large_negative
+            name, other = quoted(column.name), profile.large_negative
             raise Doubt(f"column {name} has {marks[0]}, and numbers as {other}", answers, self._survey)
         text = f"{' and '.join(marks)} taken as a mark for a missing value"
         self._notes.append(f"column {quoted(column.name)}: {text} (--missing none)")
         return " ".join(marks)
 
     def _decimal(self, column: Column, marks: Marks, proven: Counter[str]) -> str:
-        """The decimal sign of a column, from its own cells, then from those of the file's other columns."""
+        """Return a column's decimal separator, judging first by its own cells and then by the other columns."""
         if self._options.decimal:
             if self._options.decimal not in {".", ","}:
                 raise SettingsError(f"--decimal is {quoted(self._options.decimal)}; use . or ,")
@@ -246,15 +253,17 @@ class ReadingColumns:
         raise self._which_sign(column)
 
     def _decimal_beside_numbers(self, column: Column, marks: Marks) -> str:
-        """Numbers of a spreadsheet have a point here; but some cells were typed as texts, and may have a comma."""
+        """Return the separator for a non-CSV file. Real numbers have a point, but cells entered as text may have a
+        comma.
+        """
         if "," in marks.open and "," not in marks.proven:
             raise self._which_sign(column)
         return "" if "," in marks.proven else "."
 
     def _which_sign(self, column: Column) -> Doubt:
         cell, line = next(
-            found
-            for shape, found in column.survey.examples.items()
+            example
+            for shape, example in column.survey.examples.items()
             if UNDECIDED.fullmatch(unit_of(shape.strip())[0]) and (self._are_texts or "," in shape)
         )
         text = cell.strip()
@@ -265,19 +274,21 @@ class ReadingColumns:
             Answer(option=f"--decimal {sign}", field="decimal", value=sign, meaning=f"{text} is {meanings[sign]}")
             for sign in (".", ",")
         ]
-        subject = f"line {line}, column {quoted(column.name)} has {text}, and no cell says what its mark is"
+        subject = (
+            f"line {line}, column {quoted(column.name)} has {text}, and no cell shows which decimal separator is used"
+        )
         return Doubt(subject, answers, self._survey)
 
 
 def _sign_by_steps(cells: Sequence[str], mark: str) -> str:
-    """The decimal sign by which a series goes on where 980 and 1,021 follow each other; "" where that says nothing."""
+    """Return the decimal separator under which neighbours such as 980 and 1,021 are close, or "" if inconclusive."""
     other = "," if mark == "." else "."
     votes: Counter[str] = Counter()
-    for one, two in itertools.pairwise(cells):
-        if (mark in one) != (mark in two):
+    for previous, current in itertools.pairwise(cells):
+        if (mark in previous) != (mark in current):
             sizes = {}
             for sign in (mark, other):
-                a, b = (abs(float(plain_number(cell, sign))) if is_float(cell) else 0.0 for cell in (one, two))
+                a, b = (abs(float(plain_number(cell, sign))) if is_float(cell) else 0.0 for cell in (previous, current))
                 sizes[sign] = max(a, b) / min(a, b) if min(a, b) > 0 else 0.0
             near = [sign for sign in sizes if 0 < sizes[sign] < 3]
             far = [sign for sign in sizes if sizes[sign] > 100]
@@ -286,15 +297,15 @@ def _sign_by_steps(cells: Sequence[str], mark: str) -> str:
 
 
 def _unit_in(name: str) -> str:
-    for found in _UNIT_IN_NAME.finditer(name):
-        text = (found[1] or found[2]).strip()
+    for match in _UNIT_IN_NAME.finditer(name):
+        text = (match[1] or match[2]).strip()
         if unit_of("9" + text)[1]:
             return text
     return ""
 
 
 def _are_codes(column: Column) -> bool:
-    """Whether its cells are names of something, as 00E80000 and 00380000 are."""
+    """Return True if the cells are hexadecimal identifiers, such as 00E80000 and 00380000."""
     codes = [cell for cell in column.examples if re.fullmatch(r"[0-9A-Fa-f]{4,}", cell)]
     return (
         len({len(cell) for cell in codes}) == 1

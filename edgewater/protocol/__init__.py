@@ -1,6 +1,5 @@
-"""What travels between device and cloud: formats, names, topics, and which rows count.
+"""The protocol between devices and servers: message formats, names, topics, sharding and deduplication.
 
-Two sides that agree on this package agree on everything they say to each other.
-
-**Delivery**: the rules by which a row is in the lake exactly once are `dedup.py`.
+`dedup.py` holds the rules by which each row reaches the lake exactly once. In this package an "epoch" is a producer
+session (one opening of a device's spool), and a "seq" is the sequence number of a batch within it.
 """

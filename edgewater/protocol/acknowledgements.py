@@ -1,15 +1,16 @@
-"""The two small messages of the acknowledgement protocol: the device's hello and the bridge's answer.
+"""The messages of the acknowledgement protocol between a device and a bridge.
 
-hello (device -> bridge), on connect and after a stall: the nonce of this connection and, per epoch the device
-still holds, the first seq it holds. acknowledgements (bridge -> device), in answer to a hello and after each flush:
-the same nonce and, per epoch, the highest seq such that all up to it are durable in the log or skipped. The
-device trims on nothing else, ignores another nonce, and ignores an acknowledgement lower than one it has.
+- Hello (device to bridge) is sent on connect and after a stall. It has the connection's nonce and, for each epoch
+  (producer session) in the spool, the first seq that the spool still holds.
+- Acknowledgement (bridge to device) is sent in reply to a hello and after each flush. It has the same nonce and, for
+  each epoch, the highest seq up to which every batch is durable in the log or skipped. Only this message lets the
+  device delete batches. The device ignores it if the nonce differs, and ignores a seq lower than one it already has.
+- An invitation is an Acknowledgement with INVITATION as its nonce and no epochs. A bridge that has just claimed the
+  device's shard sends it to request a hello, so that the device need not wait for its stall timer.
 
-invitation (bridge -> device): acknowledgements with INVITATION in place of the nonce and no epochs, from a bridge that
-has just taken up the device's shard: "say hello", so that the device need not wait for its stall timer.
+Any message may be lost, duplicated or delayed. The device's stall timer then sends another hello.
 
-**Delivery**: either message may be lost, doubled or late; the device's stall timer asks again.
-**Bounds**: HELLO_EPOCHS_MAX epochs in one message; more come in the next hello, oldest first.
+Limits: a message lists at most HELLO_EPOCHS_MAX epochs, oldest first. The rest follow in the next hello.
 """
 
 from __future__ import annotations
@@ -44,22 +45,27 @@ __all__ = [
 _VERSION = 1
 NONCE_BYTES = 8
 INVITATION = bytes(NONCE_BYTES)
-"""Stands where a nonce would; agents of earlier versions take it for another's and do nothing."""
+"""The nonce that marks an invitation. Older agents take it for another connection's nonce and ignore the message."""
 VISITOR = b"file"
-"""So begin the nonces of an import and a check, which come beside a device's agent: that is no clone of it."""
+"""The nonce prefix of an import or a check. They connect alongside the device's agent and must not be taken for a clone
+of it.
+"""
 _SEQ_MAX = 1 << 62
 MESSAGE_BYTES_MAX = 8 * 1024
 M = TypeVar("M", "Hello", "Acknowledgement")
 
 
 def visiting_nonce() -> bytes:
-    """For a connection under the name of a device that may have its own."""
+    """Return a nonce for a connection that uses the name of a device whose own agent may be connected too."""
     return VISITOR + secrets.token_bytes(NONCE_BYTES - len(VISITOR))
 
 
 class HeldEpoch(msgspec.Struct, array_like=True, frozen=True):
-    """One epoch that the device holds batches of. `first_seq` is the first it holds, or for an empty epoch
-    the next it will make. Only the epoch's maker may cause a `lost` record; a peer with copies sets `maker` False."""
+    """An epoch that is in the device's spool.
+
+    `first_seq` is the first seq that the spool holds or, if it holds none, the next one that it will assign. Only the
+    creator of the epoch may cause a `lost` gap record, so a peer that holds copies sets `maker` to False.
+    """
 
     epoch: int
     first_seq: int
@@ -67,7 +73,7 @@ class HeldEpoch(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Hello(msgspec.Struct, array_like=True, frozen=True):
-    """What a device says on connect and after a stall."""
+    """The message that a device sends on connect and after a stall."""
 
     version: int
     nonce: bytes
@@ -75,7 +81,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Acknowledgement(msgspec.Struct, array_like=True, frozen=True):
-    """`acknowledgements` are (epoch, acknowledged seq); `time_us` is the bridge's clock, for devices without one."""
+    """The bridge's reply, with pairs of (epoch, acknowledged seq). `time_us` is for devices that have no clock."""
 
     version: int
     nonce: bytes
@@ -84,42 +90,42 @@ class Acknowledgement(msgspec.Struct, array_like=True, frozen=True):
 
 
 def make_hello(nonce: bytes, epochs: tuple[HeldEpoch, ...]) -> Hello:
-    """A hello of the current version; LimitError above HELLO_EPOCHS_MAX epochs."""
+    """Return a hello of the current version. Raise LimitError for more than HELLO_EPOCHS_MAX epochs."""
     if len(epochs) > limits.HELLO_EPOCHS_MAX:
         raise LimitError("hello epochs", len(epochs), limits.HELLO_EPOCHS_MAX, "send the rest in another hello")
     return Hello(_VERSION, nonce, epochs)
 
 
 def make_acknowledgement(nonce: bytes, acknowledgements: tuple[tuple[int, int], ...], time_us: int) -> Acknowledgement:
-    """An answer of the current version."""
+    """Return an acknowledgement of the current version."""
     return Acknowledgement(_VERSION, nonce, acknowledgements, time_us)
 
 
 def encode(message: Hello | Acknowledgement) -> bytes:
-    """The MQTT payload."""
+    """Encode a message as an MQTT payload."""
     return msgspec.msgpack.encode(message)
 
 
 def decode_hello(data: bytes) -> Hello:
-    """The hello in an MQTT payload; DecodeError when it is none."""
+    """Decode an MQTT payload as a hello. Raise DecodeError if it is invalid."""
     hello = _decode(data, Hello)
     if len(hello.epochs) > limits.HELLO_EPOCHS_MAX:
         raise DecodeError(f"hello with {len(hello.epochs)} epochs; at most {limits.HELLO_EPOCHS_MAX} are allowed")
-    for held in hello.epochs:
-        if not (0 < held.epoch <= EPOCH_MAX and 1 <= held.first_seq <= _SEQ_MAX):
+    for entry in hello.epochs:
+        if not (0 < entry.epoch <= EPOCH_MAX and 1 <= entry.first_seq <= _SEQ_MAX):
             raise DecodeError(
-                f"hello with epoch {held.epoch} and first seq {held.first_seq}, outside what either can be"
+                f"hello with epoch {entry.epoch} and first seq {entry.first_seq}, outside what either can be"
             )
     return hello
 
 
 def decode_acknowledgement(data: bytes) -> Acknowledgement:
-    """The acknowledgements in an MQTT payload; DecodeError when there are none."""
-    answer = _decode(data, Acknowledgement)
-    for epoch, acknowledged in answer.acknowledgements:
+    """Decode an MQTT payload as an acknowledgement. Raise DecodeError if it is invalid."""
+    message = _decode(data, Acknowledgement)
+    for epoch, acknowledged in message.acknowledgements:
         if not (0 < epoch <= EPOCH_MAX and 0 <= acknowledged <= _SEQ_MAX):
             raise DecodeError(f"acknowledged seq {acknowledged} of epoch {epoch} is outside what either can be")
-    return answer
+    return message
 
 
 def _decode(data: bytes, kind: type[M]) -> M:

@@ -1,4 +1,4 @@
-"""Cuts a batch into smaller ones, row by row as they are: no value is read or changed."""
+"""Split a batch into smaller batches by slicing its column buffers, without decoding or changing any value."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ _CODES = {1: "B", 2: "h", 4: "i"}
 
 def _bits(bitmap: bytes, start: int, end: int) -> bytes:
     count = end - start
-    found = int.from_bytes(bitmap, "little") >> start & ((1 << count) - 1)
-    return found.to_bytes((count + 7) // 8, "little")
+    bits = int.from_bytes(bitmap, "little") >> start & ((1 << count) - 1)
+    return bits.to_bytes((count + 7) // 8, "little")
 
 
 def _numbers(typecode: str, data: bytes) -> array[Any]:
@@ -34,20 +34,20 @@ def _numbers(typecode: str, data: bytes) -> array[Any]:
 
 
 def _used(column: Column) -> Column:
-    """A dictionary column without the names that its rows do not have."""
+    """Return a dictionary column without the entries that none of its rows use."""
     codes = _numbers(_CODES[column.width], column.buffers[0])
     used = sorted(set(codes))
     if not 0 <= used[0] <= used[-1] < len(column.names):
-        return column  # no names for its codes: whoever reads it says so
-    new = {code: number for number, code in enumerate(used)}
-    data = array(codes.typecode, [new[code] for code in codes])
+        return column  # The codes are out of range; the reader will report that.
+    new_codes = {code: number for number, code in enumerate(used)}
+    data = array(codes.typecode, [new_codes[code] for code in codes])
     if sys.byteorder == "big":
         data.byteswap()
     return replace(column, buffers=(data.tobytes(),), names=tuple(column.names[code] for code in used))
 
 
 def cut_column(column: Column, start: int, end: int) -> Column:
-    """The rows from `start` to before `end`, at least one."""
+    """Return the rows from `start` up to but excluding `end`. The range must not be empty."""
     validity = None if column.validity is None else _bits(column.validity, start, end)
     part = replace(column, rows=end - start, validity=validity)
     (data, *texts) = column.buffers
@@ -55,32 +55,37 @@ def cut_column(column: Column, start: int, end: int) -> Column:
         return replace(part, buffers=(_bits(data, start, end),))
     if column.type == "string":
         offsets = _numbers("i", data[start * _OFFSET_BYTES : (end + 1) * _OFFSET_BYTES])
-        moved = array("i", [offset - offsets[0] for offset in offsets])
+        rebased = array("i", [offset - offsets[0] for offset in offsets])
         if sys.byteorder == "big":
-            moved.byteswap()
-        return replace(part, buffers=(moved.tobytes(), texts[0][offsets[0] : offsets[-1]]))
+            rebased.byteswap()
+        return replace(part, buffers=(rebased.tobytes(), texts[0][offsets[0] : offsets[-1]]))
     width = column.width or 8
     part = replace(part, buffers=(data[start * width : end * width],))
     return _used(part) if column.type == "dictionary" else part
 
 
 def cut_body(body: bytes, rows: int, size: Callable[[bytes, int], int], bytes_max: int) -> list[tuple[bytes, int]]:
-    """A batch's body in parts, each with its number of rows, of which messages have at most `bytes_max` bytes: in
-    halves, and those again. `size` is that of a message with so many rows. LimitError: one row is larger.
+    """Halve a batch's body recursively until each part fits in a message of `bytes_max`. Return (body, rows) pairs.
 
-    Parts stay below a power of two, since some brokers (AWS IoT Core) name more than they take.
+    `size(body, rows)` returns the size of the resulting message. Parts of several rows stay below the largest power of
+    two within `bytes_max`, because some brokers (AWS IoT Core) announce a higher limit than they accept.
+
+    Raises:
+        LimitError: A single row is too large.
     """
-    found = size(body, rows)
-    if found < 1 << (bytes_max.bit_length() - 1) or (rows == 1 and found <= bytes_max):
+    message_bytes = size(body, rows)
+    if message_bytes < 1 << (bytes_max.bit_length() - 1) or (rows == 1 and message_bytes <= bytes_max):
         return [(body, rows)]
     if rows == 1:
         raise LimitError(
-            "bytes of a row", found, bytes_max, "send shorter texts, or raise the broker's limit on messages"
+            "bytes of a row", message_bytes, bytes_max, "send shorter texts, or raise the broker's limit on messages"
         )
     columns, middle = decode_body(body, rows), rows // 2
     halves = [(0, middle), (middle, rows)]
     return [
         part
         for start, end in halves
-        for part in cut_body(encode_columns([cut_column(c, start, end) for c in columns]), end - start, size, bytes_max)
+        for part in cut_body(
+            encode_columns([cut_column(column, start, end) for column in columns]), end - start, size, bytes_max
+        )
     ]

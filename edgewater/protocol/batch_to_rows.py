@@ -1,7 +1,6 @@
-"""From a batch back to rows of Python values, for functions on_stream and for tests; the lake never comes this way.
+"""Decode a batch into rows of Python values, for `on_stream` functions and tests. The lake does not use this slow path.
 
-**Delivery**: pure; the values are the very ones that were encoded: timestamps are whole microseconds. DecodeError for
-bytes that are no batch. **Bounds**: one batch, value by value.
+The values are exactly those that were encoded, so timestamps are integer microseconds.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ def _numbers(typecode: str, data: bytes) -> list[Any]:
 
 
 def _bits(data: bytes, count: int) -> list[bool]:
-    return [bool(data[at >> 3] >> (at & 7) & 1) for at in range(count)]
+    return [bool(data[index >> 3] >> (index & 7) & 1) for index in range(count)]
 
 
 def _texts(column: Column) -> list[str]:
@@ -39,7 +38,7 @@ def _texts(column: Column) -> list[str]:
 
 
 def values_of(column: Column) -> list[Any]:
-    """Its values, null as None. IndexError or UnicodeDecodeError where its buffers hold none."""
+    """Return a column's values, with None for null. Raise IndexError or UnicodeDecodeError for invalid buffers."""
     if column.type == "float64":
         values = _numbers("d", column.buffers[0])
     elif column.type in ("timestamp", "int64"):
@@ -52,16 +51,16 @@ def values_of(column: Column) -> list[Any]:
         values = [column.names[code] for code in _numbers(_CODES[column.width], column.buffers[0])]
     if column.validity is None:
         return values
-    valid = _bits(column.validity, column.rows)
-    return [value if known else None for value, known in zip(values, valid, strict=True)]
+    validity = _bits(column.validity, column.rows)
+    return [value if is_valid else None for value, is_valid in zip(values, validity, strict=True)]
 
 
 def rows_of_body(body: bytes, rows: int) -> list[dict[str, Any]]:
-    """The rows of an encoded body, each with `ts` and its columns, null as None."""
-    found = wire.decode_body(body, rows)
+    """Return the rows of an encoded body as dicts, with None for null. Raise DecodeError if the body is invalid."""
+    columns = wire.decode_body(body, rows)
     try:
-        values = [values_of(column) for column in found]
+        values = [values_of(column) for column in columns]
     except (IndexError, UnicodeDecodeError) as error:
         raise DecodeError(f"body of {rows} rows: {error}") from None
-    names = [column.name for column in found]
+    names = [column.name for column in columns]
     return [dict(zip(names, row, strict=True)) for row in zip(*values, strict=True)]

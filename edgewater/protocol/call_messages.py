@@ -1,13 +1,16 @@
-"""What a gateway and a device say to each other about a call: msgpack arrays, QoS 0, never retained.
+"""The messages with which a gateway calls a function on a device. They are msgpack arrays, sent at QoS 0, never
+retained.
 
-    edgewater/wanted/<function>           Probe         to all devices that have it
-    edgewater/call/<device>               Probe, Call   to one
-    edgewater/answer/<gateway>/<device>   Offer, Reply
+    edgewater/wanted/<function>           Probe         to all devices that serve the function
+    edgewater/call/<device>               Probe, Call   to one device
+    edgewater/answer/<gateway>/<device>   Offer, Reply  to the gateway
 
-A deadline is a time of the device's own clock, reckoned from its last Offer. So no two clocks need agree, and a call
-that a broker or a link held back is not run after its caller has gone.
+A call's deadline is expressed in the device's own clock, which the gateway estimates from the device's last Offer.
+Clocks therefore need not agree, and a call that was delayed in transit is not run after its caller has given up.
 
-**Delivery**: at most once. **Bounds**: BODY_BYTES_MAX and HEAD_BYTES_MAX, either way.
+Guarantees: delivery is at most once.
+
+Limits: BODY_BYTES_MAX and HEAD_BYTES_MAX apply to both requests and responses.
 """
 
 from __future__ import annotations
@@ -42,11 +45,13 @@ __all__ = [
     "within_bounds",
 ]
 
-WANTED, CALL, ANSWER = "edgewater/wanted/", "edgewater/call/", "edgewater/answer/"
+WANTED = "edgewater/wanted/"
+CALL = "edgewater/call/"
+ANSWER = "edgewater/answer/"
 BODY_BYTES_MAX = 448 * KIB
 HEAD_BYTES_MAX = 32 * KIB
 REPLY_MARGIN_S = 1.0
-"""A call's deadline is the last moment to start it. Its gateway waits at most this much longer for the reply."""
+"""How long the gateway waits for a reply after the call's deadline, which is the last moment to start the call."""
 TIMEOUT_MAX_S = 300.0
 
 Outcome = Literal["done", "refused", "too-late", "unknown"]
@@ -55,14 +60,14 @@ _Id = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{1,48}\Z")]
 
 
 class Probe(msgspec.Struct, array_like=True, tag="probe", frozen=True):
-    """Are you there? `asked_s` comes back as it is."""
+    """A request for an Offer. The device echoes `asked_s`, the time at which the gateway sent the probe."""
 
     gateway: _Id
     asked_s: float
 
 
 class Offer(msgspec.Struct, array_like=True, tag="offer", frozen=True):
-    """What a device serves now; `session` is another one after each start of its agent."""
+    """The functions that a device currently serves. `session` changes whenever its agent restarts."""
 
     asked_s: float
     session: _Id
@@ -72,7 +77,7 @@ class Offer(msgspec.Struct, array_like=True, tag="offer", frozen=True):
 
 
 class Call(msgspec.Struct, array_like=True, tag="call", frozen=True):
-    """An HTTP request, its texts as WSGI has them; `id` is W3C's trace id and the span id of this try."""
+    """An HTTP request, with strings in WSGI's representation. `id` is the W3C trace id plus this attempt's span id."""
 
     function: str
     method: str = "GET"
@@ -89,7 +94,7 @@ class Call(msgspec.Struct, array_like=True, tag="call", frozen=True):
 
 
 class Reply(msgspec.Struct, array_like=True, tag="reply", frozen=True):
-    """How a call ended. `refused` and `too-late` promise that it was not run."""
+    """The result of a call. The outcomes `refused` and `too-late` guarantee that the function was not run."""
 
     id: str
     outcome: Outcome
@@ -103,7 +108,7 @@ _decoder = msgspec.msgpack.Decoder(Probe | Offer | Call | Reply)
 
 
 def decode(payload: bytes) -> Probe | Offer | Call | Reply:
-    """DecodeError where it is none of them."""
+    """Decode an MQTT payload. Raise DecodeError if it is not one of the four messages."""
     try:
         message: Probe | Offer | Call | Reply = _decoder.decode(payload)
     except UNREADABLE as error:
@@ -112,30 +117,30 @@ def decode(payload: bytes) -> Probe | Offer | Call | Reply:
 
 
 def device_clock_s() -> float:
-    """The same in all processes of a machine; it is never set, and goes on while the machine sleeps."""
+    """Read a machine-wide clock that is never set and that keeps running during suspend."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 def json_reply(call_id: str, value: object, status: int = 200, outcome: Outcome = "done") -> Reply:
-    """`value` as an answer."""
+    """Return a reply whose body is `value` as JSON."""
     return Reply(call_id, outcome, status, [("content-type", "application/json")], msgspec.json.encode(value) + b"\n")
 
 
 def failure(call_id: str, outcome: Outcome, status: int, why: str) -> Reply:
-    """An answer of ours, where the function has none."""
+    """Return an error reply from Edgewater, for a call that got no response from the function."""
     return json_reply(call_id, {"outcome": outcome, "error": why}, status, outcome)
 
 
 def too_late(call: Call) -> Reply | None:
-    """On a device: the answer to a call that must not begin any more."""
+    """On a device, return a 504 reply if the call's deadline has passed, otherwise None."""
     if device_clock_s() < call.deadline_s:
         return None
     return failure(call.id, "too-late", 504, "its time was over before it could begin; it was not run")
 
 
 def within_bounds(reply: Reply) -> Reply:
-    """Itself, or one that says that it is too large."""
+    """Return `reply`, or a 502 reply if its body or headers are too large."""
     if len(reply.body) <= BODY_BYTES_MAX and len(encode(reply.headers)) <= HEAD_BYTES_MAX:
         return reply
-    why = f"it ran, and its answer exceeds {BODY_BYTES_MAX} bytes of body or {HEAD_BYTES_MAX} of headers"
-    return failure(reply.id, "done", 502, why)
+    message = f"it ran, and its answer exceeds {BODY_BYTES_MAX} bytes of body or {HEAD_BYTES_MAX} of headers"
+    return failure(reply.id, "done", 502, message)

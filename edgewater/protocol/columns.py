@@ -1,7 +1,7 @@
-"""Columns: how the rows of a batch travel, as little-endian buffers that Arrow takes without looking at values.
+"""The columns of a batch, stored as little-endian buffers that Arrow can use without converting each value.
 
-A column is a name, a type, an optional validity bitmap (Arrow's: bit i of byte i/8, least significant first,
-1 = valid) and its buffers:
+A column has a name, a type, an optional validity bitmap and its buffers. The bitmap is Arrow's: one bit for each row,
+least significant bit first, with 1 for valid.
 
     type         buffers
     timestamp    int64 microseconds since 1970 UTC, 8 bytes a row
@@ -11,9 +11,9 @@ A column is a name, a type, an optional validity bitmap (Arrow's: bit i of byte 
     string       int32 offsets (rows + 1), then UTF-8 data
     dictionary   codes (uint8, int16 or int32 by width), then the names
 
-Decoding checks shapes, never values: whoever turns a column into Arrow validates it there, vectorised.
+Decoding checks only the buffer sizes. The values are validated later, vectorised, when a column is converted to Arrow.
 
-**Bounds**: rows, columns, names and bytes as in `edgewater/limits.py`; checked before anything is built.
+Limits: the limits on rows, columns, names and bytes in `edgewater/limits.py` are checked before a batch is built.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 
 class Column(msgspec.Struct, frozen=True, gc=False):
-    """One column of `rows` values; `names` only for a dictionary, whose codes are `width` bytes each."""
+    """A column of `rows` values. Only a dictionary column has `names` (its entries) and `width` (bytes per code)."""
 
     name: str
     type: str
@@ -59,7 +59,7 @@ class Column(msgspec.Struct, frozen=True, gc=False):
 
 
 def check_column(column: Column) -> Column:
-    """`column`, when its buffers have the sizes that its type and rows demand; DecodeError otherwise."""
+    """Return `column` if its buffer sizes match its type and row count. Otherwise raise DecodeError."""
     if not 1 <= len(column.name) <= limits.COLUMN_NAME_CHARACTERS_MAX:
         raise DecodeError(f"column name {quoted(column.name)}: use 1 to {limits.COLUMN_NAME_CHARACTERS_MAX} characters")
     width = _FIXED_WIDTH.get(column.type)
@@ -70,18 +70,18 @@ def check_column(column: Column) -> Column:
         raise DecodeError(f"column {column.name}: validity of {len(column.validity)} bytes for {column.rows} rows")
     sizes = tuple(map(len, column.buffers))
     if column.type in _FIXED_WIDTH:
-        wanted = sizes == (column.rows * _FIXED_WIDTH[column.type],)
+        sizes_match = sizes == (column.rows * _FIXED_WIDTH[column.type],)
     elif column.type == "bool":
-        wanted = sizes == (bitmap_bytes,)
+        sizes_match = sizes == (bitmap_bytes,)
     elif column.type == "string":
-        wanted = len(sizes) == 2 and sizes[0] == 4 * (column.rows + 1)
+        sizes_match = len(sizes) == 2 and sizes[0] == 4 * (column.rows + 1)
     elif column.type == "dictionary":
-        wanted = column.width in (1, 2, 4) and sizes == (column.rows * column.width,)
+        sizes_match = column.width in (1, 2, 4) and sizes == (column.rows * column.width,)
         if len(column.names) > limits.DICTIONARY_ENTRIES_MAX:
             raise DecodeError(f"column {column.name}: {len(column.names)} dictionary entries")
     else:
         raise DecodeError(f"column {column.name} has type {quoted(column.type)}; known are {', '.join(TYPES)}")
-    if not wanted:
+    if not sizes_match:
         raise DecodeError(
             f"column {column.name} of type {column.type}: buffers of {sizes} bytes for {column.rows} rows"
         )
@@ -96,7 +96,7 @@ def _little_endian(values: array[int] | array[float]) -> bytes:
 
 
 def validity_of(values: Sequence[object]) -> bytes | None:
-    """The validity bitmap of `values`, where None is null; None when nothing is null."""
+    """Return the validity bitmap of `values`, in which None is null. Return None if there are no nulls."""
     if None not in values:
         return None
     return _bitmap(value is not None for value in values)
@@ -124,23 +124,23 @@ def _integers(name: str, kind: str, values: Sequence[int | None] | array[int]) -
     try:
         data = array("q", [0 if value is None else value for value in values])
     except OverflowError:
-        worst = next(v for v in values if v is not None and not _INT64_MIN <= v <= _INT64_MAX)
-        raise LimitError(f"column {name} value", worst, _INT64_MAX, "send it as a string") from None
+        out_of_range = next(v for v in values if v is not None and not _INT64_MIN <= v <= _INT64_MAX)
+        raise LimitError(f"column {name} value", out_of_range, _INT64_MAX, "send it as a string") from None
     return Column(name, kind, len(values), validity_of(values), (_little_endian(data),))
 
 
 def timestamps(name: str, values: Sequence[int | None] | array[int]) -> Column:
-    """Microseconds since 1970 UTC; array('q') is taken as it is."""
+    """Build a column of microseconds since 1970 UTC. An array('q') is used without conversion."""
     return _integers(name, "timestamp", values)
 
 
 def integers(name: str, values: Sequence[int | None] | array[int]) -> Column:
-    """64-bit signed integers, exact; array('q') is taken as it is."""
+    """Build a column of 64-bit signed integers. An array('q') is used without conversion."""
     return _integers(name, "int64", values)
 
 
 def floats(name: str, values: Sequence[float | None] | array[float]) -> Column:
-    """64-bit floats; array('d') is taken as it is."""
+    """Build a column of 64-bit floats. An array('d') is used without conversion."""
     if isinstance(values, array):
         if values.typecode != "d":
             raise RejectError(f"column {name}: array of type {values.typecode!r}; use array('d')")
@@ -150,29 +150,29 @@ def floats(name: str, values: Sequence[float | None] | array[float]) -> Column:
 
 
 def booleans(name: str, values: Sequence[bool | None]) -> Column:
-    """True and False, one bit each."""
+    """Build a column of booleans, one bit each."""
     return Column(name, "bool", len(values), validity_of(values), (_bitmap(bool(value) for value in values),))
 
 
 def strings(name: str, values: Sequence[str | None]) -> Column:
-    """Text; as a dictionary where that is smaller, which is when values repeat."""
+    """Build a column of strings. It is dictionary-encoded if the values repeat enough to make that smaller."""
     distinct = dict.fromkeys(value for value in values if value is not None)
     if len(distinct) * 2 <= len(values) or len(distinct) == 1:
         codes = {value: code for code, value in enumerate(distinct)}
         return dictionary(name, [None if value is None else codes[value] for value in values], tuple(distinct))
     offsets = array("i", [0])
-    pieces = []
+    encoded_values = []
     total = 0
     for value in values:
-        piece = b"" if value is None else _utf8(name, value)
-        if len(piece) > limits.STRING_BYTES_MAX:
-            raise LimitError(f"column {name} text bytes", len(piece), limits.STRING_BYTES_MAX, "shorten it")
-        pieces.append(piece)
-        total += len(piece)
+        encoded = b"" if value is None else _utf8(name, value)
+        if len(encoded) > limits.STRING_BYTES_MAX:
+            raise LimitError(f"column {name} text bytes", len(encoded), limits.STRING_BYTES_MAX, "shorten it")
+        encoded_values.append(encoded)
+        total += len(encoded)
         if total > limits.BODY_RAW_BYTES_MAX:
             raise LimitError(f"column {name} bytes", total, limits.BODY_RAW_BYTES_MAX, "return fewer rows")
         offsets.append(total)
-    return Column(name, "string", len(values), validity_of(values), (_little_endian(offsets), b"".join(pieces)))
+    return Column(name, "string", len(values), validity_of(values), (_little_endian(offsets), b"".join(encoded_values)))
 
 
 def _utf8(name: str, value: str) -> bytes:
@@ -183,7 +183,7 @@ def _utf8(name: str, value: str) -> bytes:
 
 
 def dictionary(name: str, codes: Sequence[int | None] | array[int], names: tuple[str, ...]) -> Column:
-    """Row i is `names[codes[i]]`; an array of typecode 'B', 'h' or 'i' is taken as it is."""
+    """Build a column in which row i is `names[codes[i]]`. An array of type 'B', 'h' or 'i' is used as it is."""
     if len(names) > limits.DICTIONARY_ENTRIES_MAX:
         raise LimitError(f"column {name} entries", len(names), limits.DICTIONARY_ENTRIES_MAX, "use plain text")
     for entry in names:
@@ -213,5 +213,5 @@ _MAKERS: dict[str, Callable[[str, Sequence[Any]], Column]] = {
 
 
 def column_of(name: str, type_name: str, values: Sequence[Any]) -> Column:
-    """`values` as a column of that type; text as a dictionary where that is smaller."""
+    """Build a column of the named type. Strings are dictionary-encoded if that is smaller."""
     return _MAKERS[type_name](name, values)

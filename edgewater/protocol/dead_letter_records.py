@@ -1,13 +1,16 @@
-"""Payloads without a readable header, as records of `edgewater.batches` that no dedup state can take for a message.
+"""The log record that carries an MQTT payload without a valid header to the `dead_letters` table.
 
-A record's value is msgpack [version, time in us, MQTT topic, reason, payload, payload size in bytes]; of a payload
-above PAYLOAD_BYTES_MAX only the beginning is kept. It has no header, so every dedup state calls the record malformed,
-and the worker makes it a row of the lake's `dead_letters`. Batches with a readable header never come here from the
-bridge, unless it names another device than their topic.
+The record goes to the topic `edgewater.batches`. Its value is the msgpack array [version, time in microseconds, MQTT
+topic, reason, payload, payload size]. It has no wire header, so deduplication classifies it as malformed and the worker
+writes it to `dead_letters`. The bridge wraps a batch with a valid header only if the header names a different device
+than the MQTT topic.
 
-**Delivery**: at least once while the log takes appends; a dead letter under way when the bridge is killed may be lost
-(its sender is told nothing either way). **Bounds**: PAYLOAD_BYTES_MAX, TEXT_CHARACTERS_MAX, and RATE_MAX a second,
-so that nonsense cannot fill the log that all share; `quotas.py` has what each sender may take of it.
+Guarantees: a dead letter is written at least once while the log accepts appends, but one that is in flight when the
+bridge is killed may be lost. Its sender is not notified in either case.
+
+Limits: the payload is truncated to PAYLOAD_BYTES_MAX, and the topic and reason to TEXT_CHARACTERS_MAX. At most RATE_MAX
+records are written per second, so that garbage cannot fill the shared log. The bridge's quotas limit each sender's
+share.
 """
 
 from __future__ import annotations
@@ -25,11 +28,11 @@ _VERSION = 1
 PAYLOAD_BYTES_MAX = 512 * 1024
 TEXT_CHARACTERS_MAX = 500
 RATE_MAX = 1000
-"""Dead letters a second that one process writes; as many may come at once."""
+"""The number of dead letters that one process writes per second, and the size of a burst."""
 
 
 class DeadLetter(msgspec.Struct, array_like=True, frozen=True):
-    """One payload put aside, with where it came from and why."""
+    """A rejected payload, with its MQTT topic and the reason for rejecting it."""
 
     version: int
     time_us: int
@@ -40,7 +43,7 @@ class DeadLetter(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Rate:
-    """Says which dead letters are written: `per_s` a second, and no more than `at_once` (0: that many) together."""
+    """A rate limiter that allows `per_s` events per second, in bursts of up to `at_once` (0: the same as `per_s`)."""
 
     def __init__(self, per_s: float = RATE_MAX, at_once: float = 0) -> None:
         self._per_s = per_s
@@ -48,7 +51,7 @@ class Rate:
         self._at_s: float | None = None
 
     def take(self, now_s: float) -> bool:
-        """Whether one may be written at `now_s` (monotonic)."""
+        """Consume a token and return True if one is available at the monotonic time `now_s`."""
         if self._at_s is not None:
             self._room = min(self._at_once, self._room + (now_s - self._at_s) * self._per_s)
         self._at_s = now_s
@@ -59,12 +62,12 @@ class Rate:
 
 
 def partition_for(topic: str, partitions: int) -> int:
-    """Where a dead letter from the MQTT topic `topic` goes: those of one sender stay in order."""
+    """Return the log partition for a dead letter from this MQTT topic. Dead letters from one sender stay in order."""
     return zlib.crc32(topic.encode("utf-8", "backslashreplace")) % partitions
 
 
 def encode_dead_letter(payload: bytes, *, topic: str, reason: str, time_us: int) -> bytes:
-    """The record's value."""
+    """Return the value of the log record."""
     return msgspec.msgpack.encode(
         DeadLetter(
             _VERSION,
@@ -78,11 +81,11 @@ def encode_dead_letter(payload: bytes, *, topic: str, reason: str, time_us: int)
 
 
 def decode_dead_letter(data: bytes) -> DeadLetter:
-    """The dead letter in a record's value; DecodeError when it is none."""
+    """Decode the value of a log record. Raise DecodeError if it is not a dead letter of a supported version."""
     try:
-        found = msgspec.msgpack.decode(data, type=DeadLetter)
+        dead_letter = msgspec.msgpack.decode(data, type=DeadLetter)
     except UNREADABLE as error:
         raise DecodeError(f"not a dead letter: {error}") from None
-    if found.version != _VERSION:
-        raise DecodeError(f"dead letter of version {found.version}, this program knows {_VERSION}; upgrade it")
-    return found
+    if dead_letter.version != _VERSION:
+        raise DecodeError(f"dead letter of version {dead_letter.version}, this program knows {_VERSION}; upgrade it")
+    return dead_letter

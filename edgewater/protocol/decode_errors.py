@@ -1,8 +1,8 @@
-"""What decoding bytes from outside may raise, in one tuple, so that no place forgets one of them.
+"""The exceptions that decoding untrusted bytes can raise, in one tuple so that no caller misses one.
 
-msgspec's own errors are not all: text that is no UTF-8 raises UnicodeDecodeError, and a kilobyte of nested arrays,
-where a decoder passes over what it does not want, raises RecursionError. Uncaught, one such message from a device ends
-a process that serves all of them. `tests/house/test_hostile_input.py` holds every room to it.
+Catching msgspec's own errors is not enough. Invalid UTF-8 raises UnicodeDecodeError, and a kilobyte of nested arrays in
+a field that the decoder skips raises RecursionError. If these were not caught, one message from one device could crash
+a process that serves all devices. `tests/house/test_hostile_input.py` enforces this in every package.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from edgewater.errors import StopError
 __all__ = ["UNREADABLE", "stop_at_newer"]
 
 UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-"""For `except UNREADABLE as error:` around msgspec's decoders; `json.loads` raises ValueError and RecursionError."""
+"""Catch these around msgspec's decoders. `json.loads` raises ValueError and RecursionError instead."""
 
 
 class _Head(msgspec.Struct, array_like=True):
@@ -27,8 +27,10 @@ _head_decoder = msgspec.msgpack.Decoder(_Head)
 
 
 def stop_at_newer(data: bytes, known: int, what: str) -> None:
-    """StopError where a stored `data`, a msgpack array that begins with its version, is newer than `known`:
-    who passes it over goes on with an older one that another part has replaced."""
+    """Raise StopError if `data`, a stored msgpack array that starts with its version, is newer than version `known`.
+
+    Skipping such a record would make this process continue with older state that another service has already replaced.
+    """
     with suppress(*UNREADABLE):
         version = _head_decoder.decode(data).version
         if version > known:

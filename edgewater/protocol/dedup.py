@@ -1,32 +1,35 @@
-"""Deduplication: which records of a partition count. Bridge, worker and simulation share this one pure function.
+"""Deduplication: decide which records of a log partition count. The bridge, the worker and the simulation share this
+code.
 
-A device numbers its batches; each may be in the log twice, late or out of order. Read in offset order, a record of a
-(device, epoch) is accepted if it continues the acknowledged seq: it begins at or below `acknowledged + 1` and ends
-above `acknowledged`. Everything else is ignored, so duplicates, reordering and a second bridge do no harm, and
-everybody who reads the log agrees on what is in it.
+A device numbers its batches (seq) within each producer session (epoch). A batch can reach the log twice, late or out of
+order. Records are read in offset order, and one is accepted if it continues the acknowledged seq of its device and
+epoch: it starts at or below `acknowledged + 1` and ends above `acknowledged`. All other records are ignored.
+Duplicates, reordering and a second bridge are therefore harmless, and all readers of the log agree on its content.
 
-**Shards.** A partition accepts a shard's records only while it owns the shard: from table 1 or an IN marker until an
-OUT marker. A marker counts if its table number is above the shard's last one in this partition. IN carries the shard's
-state at OUT from the partition that gave the shard up; that one keeps the state and the offset of OUT, so that anybody
-who reads it can write IN.
+**Shards.** A partition accepts a shard's records only while it owns the shard: from shard table 1 or an IN marker until
+an OUT marker. A marker counts if its table number is higher than the shard's last one in this partition. The IN marker
+carries the state that the shard had at OUT in the old partition. The old partition retains that state and the offset of
+OUT, so that any of its readers can write the IN marker.
 
-**Forgetting.** A close record starts a timer, counted in the log's append times. EPOCH_FORGET_AFTER_S later the epoch
-is forgotten. A batch accepted meanwhile stops the timer: the close came from a copy of the spool, and the original goes
-on. A close that names a lower seq than the acknowledged one is ignored; otherwise a log that is read again would
-start a timer that no batch stops.
+**Forgetting epochs.** A close record starts a timer that runs on the log's append times. After EPOCH_FORGET_AFTER_S the
+epoch is forgotten. A batch accepted in the meantime cancels the timer, because then the close came from a copy of the
+spool and the original is still sending. A close with a seq below the acknowledged one is ignored. Otherwise rereading
+the log would start a timer that no batch cancels.
 
-For each device we remember when its newest forgotten epoch was created. Records of unknown epochs that are not newer
-come from a restored disk image; they are expired and become dead letters. If a device clock was ahead, the epoch's time
-counts from its creation, not its close; otherwise forgetting it would expire epochs of the corrected clock.
+For each device the state remembers when its newest forgotten epoch was created. A record of an unknown epoch that is
+not newer than that comes from a restored disk image. It is expired and becomes a dead letter. If the device's clock was
+ahead, the timer runs from the epoch's creation time instead of its close. Otherwise forgetting the epoch would expire
+the epochs created after the clock was corrected.
 
-**Changes.** The whole state grows with the devices, a transaction does not. So a state may be kept as how it was once
-and what has changed since: the entries of the devices that were heard. Where shards moved, or the log was read again,
-all may have changed.
+**Deltas.** The full state grows with the number of devices, but a transaction must not. The state can therefore be
+stored as a snapshot followed by deltas, which hold only the devices that have sent records since. After a shard move or
+a reread of the log, any device may have changed, so a full snapshot is needed.
 
-**Delivery**: readers that start from the same state and read the same records have the same state, and its bytes are
-canonical, so they can be compared. **Bounds**: one entry for each epoch that is not forgotten, one number for each
-device that had any forgotten. A device that is switched on every ten minutes has 4,320 epochs; its part of the state is
-encoded again only when it changed.
+Guarantees: readers that start from the same state and read the same records reach the same state. Its encoding is
+canonical, so states can be compared as bytes.
+
+Limits: the state has one entry for each epoch that is not yet forgotten, and one number for each device with forgotten
+epochs. A device that restarts every ten minutes has 4,320 epochs. A device's entry is re-encoded only when it changes.
 """
 
 from __future__ import annotations
@@ -51,34 +54,35 @@ __all__ = ["EpochState", "Outcome", "PartitionDedup", "Verdict"]
 
 _VERSION = 2
 _CHANGED_LATER = 3
-"""The version of a state of which `changes` are kept apart: who does not know of them has to be upgraded."""
+"""The version of a snapshot that deltas may follow. Readers that do not support deltas reject it and must be upgraded.
+"""
 _FORGET_AFTER_MS = limits.EPOCH_FORGET_AFTER_S * 1000
 _NEVER_MS = 1 << 63
 
 
 class Outcome(Enum):
-    """What a record turned out to be."""
+    """The classification of a record."""
 
     ACCEPTED = "accepted"
     """A batch or gap record that covers acknowledged + 1."""
     DUPLICATE = "duplicate"
-    """All its seqs are at or below the acknowledged seq; of a close: the epoch has gone on since."""
+    """All of its seqs are already acknowledged. For a close record: the epoch has continued since."""
     GAP = "gap"
-    """Its seqs begin above acknowledged + 1; the sender goes back."""
+    """Its first seq is above acknowledged + 1. The sender must resend the earlier batches."""
     FENCED = "void"
-    """The partition does not own the shard, or a marker that came too late."""
+    """The partition does not own the shard, or the record is an outdated marker."""
     EXPIRED = "expired"
-    """Of an epoch that was forgotten: a dead letter."""
+    """It belongs to a forgotten epoch, and becomes a dead letter."""
     CLOSED = "closed"
-    """A close record that started (or found) its timer."""
+    """A close record that started the epoch's timer, or found it running."""
     MOVED = "moved"
-    """A marker that counts."""
+    """A marker that moved a shard in or out."""
     MALFORMED = "malformed"
-    """No header: a dead letter."""
+    """It has no valid header, and becomes a dead letter."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What the dedup state says of one record. Newly covered are the seqs `seq_first` to `seq_last` (accepted only)."""
+    """The outcome for one record. If it is accepted, `seq_first` to `seq_last` are the newly acknowledged seqs."""
 
     outcome: Outcome
     seq_first: int = 0
@@ -87,7 +91,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class EpochState:
-    """One (device, epoch): its acknowledged seq, and the append time at which it was closed (0: open)."""
+    """The acknowledged seq of one epoch of a device, and the append time at which it was closed (0 if it is open)."""
 
     acknowledged: int = 0
     closed_at_ms: int = 0
@@ -101,7 +105,7 @@ class _Device:
     due_ms: int = 0
     """No epoch is forgotten before this append time."""
     encoded: msgspec.Raw | None = None
-    """The device's entry in the state's bytes; None: it changed since it was encoded."""
+    """The cached encoding of this device's entry, or None if the device has changed since."""
 
 
 @dataclass(slots=True)
@@ -121,24 +125,26 @@ _changes_decoder = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, list[_Devi
 
 
 class PartitionDedup:
-    """The state of one partition at `next_offset`, and the function that takes it one record further."""
+    """The deduplication state of one partition at `next_offset`. `apply()` advances it by one record."""
 
     def __init__(self, partition: int, table: Sequence[int]) -> None:
         """`table[shard]` is the partition that owns the shard in table 1."""
         self.partition = partition
         self.next_offset = 0
         self._heard: set[str] | None = None
-        """Devices that may have changed since `kept`; None: any may have."""
+        """The devices that may have changed since `mark_saved()`, or None if any device may have."""
         self._shards = {
             shard: _Shard(owned=owner == partition, table_number=1 if owner == partition else 0)
             for shard, owner in enumerate(table)
         }
 
     def apply(self, offset: int, append_time_ms: int, header: Header | None, body: bytes = b"") -> Verdict:
-        """Deduplicate the record at `offset`, appended at `append_time_ms` by the log's clock.
+        """Classify the record at `offset`, appended at `append_time_ms` by the log's clock, and update the state.
 
-        `header` is None for a record without a readable header; `body` is needed for IN markers only.
-        Raises ValueError for an offset that was deduplicated already: the caller has lost its place.
+        `header` is None for a record without a valid header. `body` is needed only for IN markers.
+
+        Raises:
+            ValueError: The offset has already been applied, which means that the caller has lost its position.
         """
         if offset < self.next_offset:
             raise ValueError(f"offset {offset} was deduplicated already; next is {self.next_offset}")
@@ -169,7 +175,8 @@ class PartitionDedup:
             state = EpochState()
         if header.kind is Kind.CLOSE:
             if header.seq_last < state.acknowledged:
-                return Verdict(Outcome.DUPLICATE)  # of a copy; or read again, when its epoch had gone on after it
+                # The close is from a spool copy, or is being reread after the epoch continued.
+                return Verdict(Outcome.DUPLICATE)
             state.closed_at_ms = state.closed_at_ms or append_time_ms
             device.due_ms = min(device.due_ms, state.closed_at_ms + _FORGET_AFTER_MS)
             device.epochs[header.epoch], device.encoded = state, None
@@ -201,12 +208,15 @@ class PartitionDedup:
         return Verdict(Outcome.MOVED)
 
     def read_again(self, table: Sequence[int], others: Iterable[PartitionDedup] = ()) -> None:
-        """Deduplicate the log from offset 0 once more, since it was rewound or made anew: shards are where table 1 has
-        them, acknowledgements stay the highest that this and the other partitions had, so that nothing is accepted
-        again. What is closed the log tells again: a close that it has lost counts for nobody else."""
+        """Prepare to reread the log from offset 0, after it was truncated or recreated.
+
+        Shard ownership returns to shard table 1. Each acknowledged seq becomes the highest that this partition or any
+        of `others` had, so that nothing is accepted twice. All epochs are reopened until their close records are read
+        again, because a close that the log has lost counts for no other reader.
+        """
         self.next_offset, self._heard = 0, None
         for other in others:
-            for shard, state in other._shards.items():  # noqa: SLF001 - one of this class
+            for shard, state in other._shards.items():  # noqa: SLF001 - an instance of this class
                 _keep_higher(self._shards[shard], state)
         for shard, state in self._shards.items():
             state.owned = table[shard] == self.partition
@@ -219,72 +229,89 @@ class PartitionDedup:
     def pass_hole(
         self, later: PartitionDedup, start: int, headers: Iterable[Header], start_ms: int | None = None
     ) -> int:
-        """Go on at `start`, behind records that are deleted, with what `later` knows, the dedup state behind `headers`,
-        which begin at `start`. The first of them was appended at `start_ms`; None: there is none.
+        """Catch up over records that were deleted from the log, so that reading can resume at offset `start`.
 
-        Without it every later record of an epoch that had any in the hole would be a gap for ever. Returns how many
-        seqs were in the hole only (at most: what another partition had of a shard that came over counts too)."""
+        Without this, every later record of an epoch with deleted batches would be a gap forever.
+
+        Args:
+            later: The deduplication state after the records in `headers`.
+            start: The first offset that still exists.
+            headers: The headers of the records from `start` on.
+            start_ms: The append time of the first of those records, or None if there are none.
+
+        Returns:
+            The number of seqs that were only in the deleted records. This is an upper bound, because it includes seqs
+            that another partition accepted for a shard that has moved here.
+        """
         ranges: dict[tuple[str, int], list[tuple[int, int]]] = {}
-        moved: dict[int, Kind] = {}
+        first_markers: dict[int, Kind] = {}
         for header in headers:
             if header.kind in (Kind.OUT, Kind.IN):
                 if header.table_number > self._shards[header.shard].table_number:
-                    moved.setdefault(header.shard, header.kind)
+                    first_markers.setdefault(header.shard, header.kind)
             elif header.kind is not Kind.CLOSE:
                 ranges.setdefault((header.device, header.epoch), []).append((header.seq_first, header.seq_last))
         self._heard = None
         known_from_s = ((_NEVER_MS if start_ms is None else start_ms) - _FORGET_AFTER_MS) // 1000
-        gone = 0
-        for number, came in later._shards.items():
-            shard, kind = self._shards[number], moved.get(number)
+        missed_seqs = 0
+        for number, later_shard in later._shards.items():
+            shard, kind = self._shards[number], first_markers.get(number)
             if kind is Kind.IN:
-                shard.owned = False  # until then, and it brings the rest
+                shard.owned = False  # The IN marker will restore ownership and bring the shard's state.
                 continue
-            if kind is Kind.OUT and (came.owned or came.out_offset >= start):
+            if kind is Kind.OUT and (later_shard.owned or later_shard.out_offset >= start):
                 shard.owned, shard.out_offset = True, -1
-            else:  # a repeated OUT is ignored: the one that counted is in the hole
-                shard.owned, shard.table_number, shard.out_offset = came.owned, came.table_number, came.out_offset
-            gone += _caught_up(shard, came, ranges, known_from_s)
-        return gone
+            else:  # A repeated OUT is ignored; the one that counted was deleted.
+                shard.owned, shard.table_number, shard.out_offset = (
+                    later_shard.owned,
+                    later_shard.table_number,
+                    later_shard.out_offset,
+                )
+            missed_seqs += _caught_up(shard, later_shard, ranges, known_from_s)
+        return missed_seqs
 
     def keep_acknowledged(self, shard: int, other: PartitionDedup) -> None:
-        """The shard's acknowledgements here are at least those of `other`."""
+        """Raise the shard's acknowledged seqs to at least those in `other`."""
         self._heard = None
         _keep_higher(self._shards[shard], other._shards[shard])
 
     def owns(self, device: str) -> bool:
-        """Whether this partition accepts records of `device` now."""
+        """Return True if this partition currently accepts records of `device`."""
         return self._shards[shard_of(device)].owned
 
     def owns_shard(self, shard: int) -> bool:
-        """Whether this partition accepts records of the shard's devices now."""
+        """Return True if this partition currently accepts records of the shard's devices."""
         return self._shards[shard].owned
 
     def table_number(self, shard: int) -> int:
-        """Number of the table by which this partition last got or gave up the shard; 0: it never had it."""
+        """Return the number of the shard table by which the shard last moved in or out, or 0 if it was never here."""
         return self._shards[shard].table_number
 
     def out_offset(self, shard: int) -> int:
-        """Offset of the OUT marker that gave the shard up, or -1 while it is owned or was never here."""
+        """Return the offset of the shard's OUT marker, or -1 if the shard is owned or was never here."""
         return self._shards[shard].out_offset
 
     def epochs_of(self, shard: int) -> list[tuple[str, int]]:
-        """Every (device, epoch) of the shard that was not forgotten."""
+        """Return every (device, epoch) of the shard that has not been forgotten."""
         return [(name, epoch) for name, device in self._shards[shard].devices.items() for epoch in device.epochs]
 
     def acknowledged(self, device: str, epoch: int) -> int:
-        """The highest seq such that all up to it are durable or skipped; 0 for an epoch without any."""
-        found = self._shards[shard_of(device)].devices.get(device)
-        state = None if found is None else found.epochs.get(epoch)
+        """Return the highest seq up to which every batch is durable or skipped, or 0 for an unknown epoch."""
+        device_state = self._shards[shard_of(device)].devices.get(device)
+        state = None if device_state is None else device_state.epochs.get(epoch)
         return 0 if state is None else state.acknowledged
 
     def forgotten(self, device: str, epoch: int) -> bool:
-        """Whether records of this epoch are expired by now."""
-        found = self._shards[shard_of(device)].devices.get(device)
-        return found is not None and epoch not in found.epochs and epoch_created_s(epoch) <= found.forgotten_s
+        """Return True if new records of this epoch would be expired."""
+        device_state = self._shards[shard_of(device)].devices.get(device)
+        return (
+            device_state is not None
+            and epoch not in device_state.epochs
+            and epoch_created_s(epoch) <= device_state.forgotten_s
+        )
 
     def epochs(self) -> dict[tuple[str, int], EpochState]:
-        """Every (device, epoch) of the shards that this partition owns, as a new dict."""
+        """Return a new dict with the state of every (device, epoch) in the shards that this partition owns."""
         return {
             (name, epoch): state
             for shard in self._shards.values()
@@ -294,12 +321,11 @@ class PartitionDedup:
         }
 
     def shard_state(self, shard: int) -> bytes:
-        """The body of an IN marker for `shard`: its epochs and forgotten times."""
+        """Return the body of an IN marker for `shard`: the epochs and the forgotten time of each device."""
         return msgspec.msgpack.encode(_entries(self._shards[shard]))
 
     def to_bytes(self, *, changed_later: bool = False) -> bytes:
-        """The whole state, canonical: equal states have equal bytes. The inverse is `from_bytes`. `changed_later`: what
-        changes from here on may be kept apart."""
+        """Encode a full snapshot. Equal states give equal bytes. Pass `changed_later` if deltas may follow it."""
         shards = [
             (number, shard.owned, shard.table_number, shard.out_offset, _entries(shard))
             for number, shard in sorted(self._shards.items())
@@ -308,7 +334,7 @@ class PartitionDedup:
         return _sealed(msgspec.msgpack.encode((version, self.partition, self.next_offset, shards)))
 
     def changes(self) -> bytes | None:
-        """What has changed since `kept`; None: keep the whole state."""
+        """Encode the changes since `mark_saved()`. Return None if a full snapshot is needed instead."""
         if self._heard is None:
             return None
         shards: dict[int, list[msgspec.Raw]] = {}
@@ -320,11 +346,10 @@ class PartitionDedup:
         return _sealed(msgspec.msgpack.encode((self.next_offset, sorted(shards.items()))))
 
     def kept(self) -> None:
-        """The state is kept as it is now; `changes` begin here."""
+        """Record that the current state has been saved. The next delta starts here."""
         self._heard = set()
 
     def _change(self, data: bytes) -> None:
-        """Take in what `changes` gave."""
         try:
             self.next_offset, shards = _changes_decoder.decode(_opened(data))
         except UNREADABLE as error:
@@ -334,10 +359,14 @@ class PartitionDedup:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> PartitionDedup:
-        """The state that `to_bytes` wrote, with the `changes` that follow it (see `pieces`); DecodeError when it is
-        damaged, StopError when it is of a newer version."""
-        whole, *changes = split(data)
-        content = _opened(whole)
+        """Decode a snapshot and any deltas that follow it (see `state_deltas.py`).
+
+        Raises:
+            DecodeError: The data is damaged.
+            StopError: The data has a newer version.
+        """
+        snapshot, *deltas = split(data)
+        content = _opened(snapshot)
         stop_at_newer(content, _CHANGED_LATER, "deduplication state")
         try:
             version, partition, next_offset, raw = _state_decoder.decode(content)
@@ -351,8 +380,8 @@ class PartitionDedup:
         dedup = cls(partition, ())
         dedup.next_offset = next_offset
         dedup._shards = {number: _restored(owned, table, out, devices) for number, owned, table, out, devices in shards}
-        for each in changes:
-            dedup._change(each)
+        for delta in deltas:
+            dedup._change(delta)
         return dedup
 
 
@@ -367,8 +396,11 @@ def _opened(data: bytes) -> bytes:
 
 
 def _forget(device: _Device, append_time_ms: int) -> None:
-    """Forget the device's epochs whose time is over. Done before each of its records and at no other moment, so
-    that every reader forgets at the same record."""
+    """Forget the device's epochs whose timers have run out.
+
+    This is done only just before one of the device's records is applied, so that every reader forgets at the same
+    record.
+    """
     device.due_ms = _NEVER_MS
     for epoch, state in list(device.epochs.items()):
         if not state.closed_at_ms:
@@ -386,58 +418,65 @@ def _forget(device: _Device, append_time_ms: int) -> None:
 def _caught_up(
     shard: _Shard, later: _Shard, ranges: dict[tuple[str, int], list[tuple[int, int]]], known_from_s: int
 ) -> int:
-    """Bring each epoch to the lowest acknowledged seq from which the records that are still there (their seqs, in the
-    log's order) lead to what `later` has. The order matters: a late copy of a deleted seq leads to nothing before it.
+    """Advance each epoch to the lowest acknowledged seq from which the remaining records lead to the state `later`.
 
-    Of the epochs that `later` has forgotten, those made after `known_from_s` were still known before these records, and
-    it had all that is in them."""
-    gone = 0
+    Return the number of seqs skipped. `ranges` has the seqs of the remaining records in log order. The order matters,
+    because a late copy of a deleted batch says nothing about the records before it.
+
+    Epochs that `later` has forgotten, but that were created after `known_from_s`, were still known before the remaining
+    records. `later` had accepted all of their records.
+    """
+    missed_seqs = 0
     for name, device in later.devices.items():
-        into = shard.devices.setdefault(name, _Device())
-        into.due_ms, into.encoded = 0, None
-        landed_s = into.forgotten_s
-        into.forgotten_s = max(into.forgotten_s, min(device.forgotten_s, known_from_s))
+        target = shard.devices.setdefault(name, _Device())
+        target.due_ms, target.encoded = 0, None
+        forgotten_before_s = target.forgotten_s
+        target.forgotten_s = max(target.forgotten_s, min(device.forgotten_s, known_from_s))
         forgotten = {
-            epoch: EpochState(max(last for _, last in found))
-            for (sender, epoch), found in ranges.items()
+            epoch: EpochState(max(last for _, last in seq_ranges))
+            for (sender, epoch), seq_ranges in ranges.items()
             if sender == name and epoch not in device.epochs
-            if into.forgotten_s < epoch_created_s(epoch) <= device.forgotten_s
+            if target.forgotten_s < epoch_created_s(epoch) <= device.forgotten_s
         }
         for epoch, state in (device.epochs | forgotten).items():
-            if epoch not in into.epochs and epoch_created_s(epoch) <= landed_s:
-                continue  # forgotten here, when all of it had been written; the log was truncated since
-            below = state.acknowledged
+            if epoch not in target.epochs and epoch_created_s(epoch) <= forgotten_before_s:
+                continue  # It was fully written and then forgotten here; the log has been truncated since.
+            resume_seq = state.acknowledged
             for first, last in reversed(ranges.get((name, epoch), ())):
-                if first <= below <= last:
-                    below = first - 1
-            known = into.epochs.setdefault(epoch, EpochState())
-            gone += max(0, below - known.acknowledged)
-            known.acknowledged = max(known.acknowledged, below)
-            # Beyond `later` after the log was truncated: the batch that will stop its timer is a duplicate here.
-            known.closed_at_ms = state.closed_at_ms if known.acknowledged <= state.acknowledged else 0
-    return gone
+                if first <= resume_seq <= last:
+                    resume_seq = first - 1
+            target_state = target.epochs.setdefault(epoch, EpochState())
+            missed_seqs += max(0, resume_seq - target_state.acknowledged)
+            target_state.acknowledged = max(target_state.acknowledged, resume_seq)
+            # After a log truncation this state can be ahead of `later`. The batch that would cancel the timer is then a
+            # duplicate here, so the epoch must stay open.
+            target_state.closed_at_ms = state.closed_at_ms if target_state.acknowledged <= state.acknowledged else 0
+    return missed_seqs
 
 
-def _keep_higher(came: _Shard, known: _Shard) -> None:
-    """An acknowledgement never goes back: what this partition accepted itself stays accepted, and what one of them has
-    forgotten stays so. IN has at least as much as this partition had, unless the log was rewound. Where `known` has
-    more, the close that `came` knows is of a copy, and the one that `known` has may be lost with the log."""
-    for name, device in known.devices.items():
-        into = came.devices.setdefault(name, _Device())
-        into.due_ms, into.encoded = 0, None
-        for epoch in [each for each in into.epochs if each not in device.epochs]:
+def _keep_higher(target: _Shard, source: _Shard) -> None:
+    """Merge `source` into `target`, so that no acknowledged seq decreases and no forgotten epoch comes back.
+
+    An IN marker has at least what this partition had, unless the log was truncated. If `source` is ahead in an epoch,
+    the epoch is left open: a close in `target` came from a spool copy, and a close in `source` may have been lost with
+    the log.
+    """
+    for name, device in source.devices.items():
+        target_device = target.devices.setdefault(name, _Device())
+        target_device.due_ms, target_device.encoded = 0, None
+        for epoch in [epoch_id for epoch_id in target_device.epochs if epoch_id not in device.epochs]:
             if epoch_created_s(epoch) <= device.forgotten_s:
-                del into.epochs[epoch]
+                del target_device.epochs[epoch]
         for epoch, state in device.epochs.items():
-            if epoch not in into.epochs and epoch_created_s(epoch) <= into.forgotten_s:
+            if epoch not in target_device.epochs and epoch_created_s(epoch) <= target_device.forgotten_s:
                 continue
-            if epoch not in into.epochs or into.epochs[epoch].acknowledged < state.acknowledged:
-                into.epochs[epoch] = EpochState(state.acknowledged)
-        into.forgotten_s = max(into.forgotten_s, device.forgotten_s)
+            if epoch not in target_device.epochs or target_device.epochs[epoch].acknowledged < state.acknowledged:
+                target_device.epochs[epoch] = EpochState(state.acknowledged)
+        target_device.forgotten_s = max(target_device.forgotten_s, device.forgotten_s)
 
 
 def _entries(shard: _Shard) -> list[msgspec.Raw]:
-    """A `_DeviceEntry` each, encoded."""
+    """Return the encoded `_DeviceEntry` of each device that has any state, sorted by name."""
     return [
         device.encoded or _encoded(name, device)
         for name, device in sorted(shard.devices.items())

@@ -1,10 +1,9 @@
-"""What a device says of itself now and then: how much waits in its spool, and what troubles it.
+"""The health report that a device sends to the bridge, with its spool backlog and its current problem.
 
-report (device -> bridge), on connect, about every 10 s, when its problem changes, and a last one when the agent ends in
-order. Only for people (`edgewater status`): nothing is decided by it.
+A device reports on connect, about every 10 s, when its problem changes, and when its agent shuts down cleanly. Reports
+are only displayed (`edgewater status`) and decide nothing, so they may be lost, duplicated or delayed.
 
-**Delivery**: may be lost, doubled or late. **Bounds**: MESSAGE_BYTES_MAX; a problem has PROBLEM_CHARACTERS_MAX
-characters.
+Limits: a report has at most MESSAGE_BYTES_MAX, and its problem at most PROBLEM_CHARACTERS_MAX characters.
 """
 
 from __future__ import annotations
@@ -22,8 +21,11 @@ PROBLEM_CHARACTERS_MAX = 300
 
 
 class Report(msgspec.Struct, array_like=True, frozen=True):
-    """`backlog_*` is what the spool holds that is not yet durable in the log; `rows_dropped` since it started; `ended`:
-    nothing more comes until the agent starts again (older agents do not say it)."""
+    """A device's health report.
+
+    `backlog_*` describe the spooled batches that are not yet durable in the log. `rows_dropped` counts from the start.
+    `ended` means that the agent has shut down; older agents never set it.
+    """
 
     version: int
     time_us: int
@@ -37,18 +39,18 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 def make_report(
     *, time_us: int, backlog_batches: int, backlog_bytes: int, rows_dropped: int, problem: str, ended: bool = False
 ) -> Report:
-    """A report of the current version; a longer problem is cut."""
+    """Return a report of the current version, truncating the problem if it is too long."""
     problem = problem[:PROBLEM_CHARACTERS_MAX]
     return Report(_VERSION, time_us, backlog_batches, backlog_bytes, rows_dropped, problem, ended)
 
 
 def encode_report(report: Report) -> bytes:
-    """The MQTT payload."""
+    """Encode a report as an MQTT payload."""
     return msgspec.msgpack.encode(report)
 
 
 def decode_report(data: bytes) -> Report:
-    """The report in an MQTT payload; DecodeError when it is none."""
+    """Decode an MQTT payload as a report. Raise DecodeError if it is invalid."""
     if len(data) > MESSAGE_BYTES_MAX:
         raise DecodeError(f"report of {len(data)} bytes; at most {MESSAGE_BYTES_MAX} are allowed")
     try:

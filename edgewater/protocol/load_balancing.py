@@ -1,14 +1,14 @@
-"""Choosing one of several endpoints: random, round-robin, weighted, the less busy of two, by the hash of a key.
+"""Load balancing strategies: random, round-robin, weighted, least busy of two, and consistent hashing.
 
-The agent chooses its MQTT broker with the first three, the gateway a device with any. Who is
-down is the caller's knowledge, given as `excluded`. Weighted is nginx's smooth weighted round-robin: of
-weights 5, 1, 1 it makes a a b a c a a, never five of one in a row when others wait.
+The agent chooses its MQTT broker with one of the first three. The gateway chooses a device with any of them. The caller
+tracks which endpoints are down and passes them as `excluded`. The weighted strategy is nginx's smooth weighted
+round-robin: the weights 5, 1, 1 give a a b a c a a rather than five a's in a row.
 
-A thousand agents are a thousand choosers that each pick once: so where a chooser begins, and where it goes when its
-endpoint fails, is drawn at random, by the weights where there are any. Otherwise all would begin at the heaviest, and
-all that lose one endpoint would go to the same next.
+A thousand agents are a thousand balancers that each pick only once. The first pick, and the first after an endpoint
+fails, is therefore random (by weight, if there are weights). Otherwise all agents would start at the heaviest endpoint,
+and all that lose an endpoint would fail over to the same one.
 
-**Bounds**: an agent has 1 to 64 endpoints.
+Limits: an agent has 1 to 64 endpoints.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ _ENDPOINTS_MAX = 64
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """Where to connect, and its share (1.0 is one share; 0 means: only when no other is left)."""
+    """A URL and its relative weight. An endpoint with weight 0 is used only if no other is available."""
 
     url: str
     weight: float = 1.0
 
 
 class Balancer(Protocol):
-    """One strategy over fixed endpoints."""
+    """A load balancing strategy over a fixed set of endpoints."""
 
     def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
-        """An endpoint whose url is not in `excluded`; when all are excluded, one of all."""
+        """Return an endpoint whose URL is not in `excluded`. If all are excluded, choose among all of them."""
         ...
 
 
@@ -62,7 +62,7 @@ def _candidates(endpoints: Sequence[Endpoint], excluded: AbstractSet[str]) -> li
 
 
 class RandomChoice:
-    """Each pick independent and uniform."""
+    """Pick uniformly at random."""
 
     def __init__(self, endpoints: Sequence[Endpoint], generator: random.Random) -> None:
         self._endpoints = tuple(endpoints)
@@ -73,7 +73,7 @@ class RandomChoice:
 
 
 class RoundRobin:
-    """One after the other, in an order of this chooser's own."""
+    """Pick the endpoints in turn, in an order that is shuffled for each balancer."""
 
     def __init__(self, endpoints: Sequence[Endpoint], generator: random.Random) -> None:
         self._endpoints = generator.sample(endpoints, len(endpoints))
@@ -89,7 +89,7 @@ class RoundRobin:
 
 
 class Weighted:
-    """Smooth weighted round-robin; the first pick among other candidates than before is drawn by weight."""
+    """Smooth weighted round-robin. Whenever the set of candidates changes, the next pick is random by weight."""
 
     def __init__(self, endpoints: Sequence[Endpoint], generator: random.Random) -> None:
         self._endpoints = tuple(endpoints)
@@ -98,24 +98,27 @@ class Weighted:
         self._credit: dict[Endpoint, float] = {}
 
     def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
-        allowed = [each for each in self._endpoints if each.url not in excluded]
-        allowed = [each for each in allowed if each.weight > 0] or allowed or list(self._endpoints)
-        weights = {each: each.weight for each in allowed}
+        allowed = [endpoint for endpoint in self._endpoints if endpoint.url not in excluded]
+        allowed = [endpoint for endpoint in allowed if endpoint.weight > 0] or allowed or list(self._endpoints)
+        weights = {endpoint: endpoint.weight for endpoint in allowed}
         if not any(weights.values()):
             weights = dict.fromkeys(allowed, 1.0)
         if weights != self._weights:
             self._weights, self._credit = weights, dict.fromkeys(allowed, 0.0)
             (chosen,) = self._generator.choices(allowed, list(weights.values()))
         else:
-            chosen = max(allowed, key=lambda each: self._credit[each] + weights[each])
-        for each, weight in weights.items():
-            self._credit[each] += weight
+            chosen = max(allowed, key=lambda endpoint: self._credit[endpoint] + weights[endpoint])
+        for endpoint, weight in weights.items():
+            self._credit[endpoint] += weight
         self._credit[chosen] -= sum(weights.values())
         return chosen
 
 
 class LeastBusy:
-    """Of two drawn at random, the one with less under way; several choosers so do not all run to the same."""
+    """Draw two endpoints at random and pick the one with fewer calls in flight.
+
+    The random draw keeps several balancers from all choosing the same endpoint.
+    """
 
     def __init__(self, endpoints: Sequence[Endpoint], generator: random.Random, busy: Mapping[str, int]) -> None:
         self._endpoints = tuple(endpoints)
@@ -124,19 +127,21 @@ class LeastBusy:
 
     def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
         allowed = _candidates(self._endpoints, excluded)
-        return min(self._generator.sample(allowed, min(2, len(allowed))), key=lambda one: self._busy.get(one.url, 0))
+        return min(
+            self._generator.sample(allowed, min(2, len(allowed))), key=lambda endpoint: self._busy.get(endpoint.url, 0)
+        )
 
 
 class ConsistentHash:
-    """Weighted rendezvous hashing: all choosers agree, and only the keys of who joins or leaves move."""
+    """Weighted rendezvous hashing. All balancers agree, and only the keys of an added or removed endpoint move."""
 
     def __init__(self, endpoints: Sequence[Endpoint]) -> None:
         self._endpoints = tuple(endpoints)
 
     def pick(self, excluded: AbstractSet[str] = frozenset(), key: str = "", /) -> Endpoint:
         def score(endpoint: Endpoint) -> tuple[float, int]:
-            drawn = int.from_bytes(hashlib.blake2b(f"{endpoint.url}/{key}".encode(), digest_size=6).digest())
-            return -endpoint.weight / math.log((drawn + 0.5) / 2**48), drawn
+            hashed = int.from_bytes(hashlib.blake2b(f"{endpoint.url}/{key}".encode(), digest_size=6).digest())
+            return -endpoint.weight / math.log((hashed + 0.5) / 2**48), hashed
 
         return max(_candidates(self._endpoints, excluded), key=score)
 
@@ -144,7 +149,9 @@ class ConsistentHash:
 def chooser(
     strategy: str, endpoints: Sequence[Endpoint], generator: random.Random, busy: Mapping[str, int]
 ) -> Balancer:
-    """One of CALL_STRATEGIES; `busy` is what each endpoint has under way, as its owner keeps it."""
+    """Create a balancer for one of CALL_STRATEGIES. The caller keeps `busy` up to date with the calls in flight per
+    URL.
+    """
     if strategy == "least-busy":
         return LeastBusy(endpoints, generator, busy)
     if strategy == "hash":
@@ -155,7 +162,7 @@ def chooser(
 
 
 def balancer(strategy: str, endpoints: Sequence[Endpoint], generator: random.Random) -> Balancer:
-    """The strategy named `strategy`, one of STRATEGIES, over `endpoints`."""
+    """Create a balancer for one of STRATEGIES. Raise SettingsError if the strategy or the endpoints are invalid."""
     if not 1 <= len(endpoints) <= _ENDPOINTS_MAX:
         raise SettingsError(f"{len(endpoints)} endpoints given; give 1 to {_ENDPOINTS_MAX}")
     if len({endpoint.url for endpoint in endpoints}) != len(endpoints):
@@ -166,7 +173,7 @@ def balancer(strategy: str, endpoints: Sequence[Endpoint], generator: random.Ran
 
 
 def parse_endpoints(text: str) -> tuple[Endpoint, ...]:
-    """`url[;weight=N][,url...]` as endpoints; RejectError names what is wrong."""
+    """Parse `url[;weight=N][,url...]`. Raise RejectError for an invalid option."""
     endpoints = []
     for part in filter(None, (piece.strip() for piece in text.split(","))):
         url, _, option = part.partition(";")
@@ -179,9 +186,9 @@ def parse_endpoints(text: str) -> tuple[Endpoint, ...]:
                 weight = -1.0
             if name.strip() != "weight" or not 0 <= weight <= 1000:
                 # A user or password with a ; in it ends up here.
-                shown = f"***@{option.rpartition('@')[2]}" if "@" in option else option
+                masked = f"***@{option.rpartition('@')[2]}" if "@" in option else option
                 raise RejectError(
-                    f"endpoint option {quoted(redacted(shown))} is unknown; write url;weight=N with N from 0 to 1000, "
+                    f"endpoint option {quoted(redacted(masked))} is unknown; write url;weight=N with N from 0 to 1000, "
                     "and %3B for a ; within a URL"
                 )
         endpoints.append(Endpoint(url.strip(), weight))

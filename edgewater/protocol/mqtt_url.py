@@ -1,7 +1,7 @@
-"""URLs of MQTT brokers, read and written: `mqtt://[user:password@]host[:1883]`, or `mqtts://` with TLS at port 8883.
+"""Parse and format MQTT broker URLs: `mqtt://[user:password@]host[:1883]`, or `mqtts://` for TLS on port 8883.
 
-User and password are percent-encoded. One with `#`, `/` or `?` as it is would make another host of its beginning, so it
-is refused, with what to write instead. No message shows a password.
+The user name and password are percent-encoded. An unencoded `#`, `/` or `?` in them would make their beginning look
+like the host, so it is rejected with the correct encoding as a hint. No error message shows a password.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ __all__ = [
 MQTT_PORT, MQTTS_PORT = 1883, 8883
 MQTT_URL_DEFAULT = f"mqtt://127.0.0.1:{MQTT_PORT}"
 BROKERS_MAX = 64
-"""Of one bridge or mapping."""
+"""The number of brokers that one bridge or mapping service can connect to."""
 
 
 @dataclass(frozen=True, slots=True)
 class MqttAddress:
-    """Where a broker is, and as whom to come. `str` is the URL without user and password, for people."""
+    """A broker's address and the credentials for it. `str()` gives the URL without the credentials, for display."""
 
     host: str
     port: int = MQTT_PORT
@@ -47,12 +47,12 @@ class MqttAddress:
 
     @property
     def place(self) -> str:
-        """`host:port`."""
+        """The address as `host:port`."""
         return host_port(self.host, self.port)
 
     @property
     def url(self) -> str:
-        """The whole URL, with the password."""
+        """The complete URL, including the password."""
         if self.user is None:
             return str(self)
         password = "" if self.password is None else f":{quote(self.password, safe='')}"
@@ -64,38 +64,38 @@ class MqttAddress:
 
 
 def parse_mqtt_url(url: str) -> MqttAddress:
-    """The address that `url` names; SettingsError for what is none."""
+    """Parse a broker URL. Raise SettingsError if it is invalid."""
     scheme, _, rest = url.partition("://")
-    login, at, place = rest.rpartition("@")
-    if re.search("[#/?]", login):
-        shown = quoted(redacted(f"{scheme}://***@{place}"))
+    credentials, at_sign, host_part = rest.rpartition("@")
+    if re.search("[#/?]", credentials):
+        safe_url = quoted(redacted(f"{scheme}://***@{host_part}"))
         raise SettingsError(
-            f"the user or password in MQTT URL {shown} has a #, / or ? as it is; write %23 for #, %2F for / and %3F "
+            f"the user or password in MQTT URL {safe_url} has an unencoded #, / or ?; write %23 for #, %2F for / and %3F "
             "for ?"
         )
-    wrong = f"MQTT URL {quoted(redacted(url))} is not mqtt://host:port or mqtts://host:port"
+    message = f"MQTT URL {quoted(redacted(url))} is not mqtt://host:port or mqtts://host:port"
     try:
-        parts = urlsplit(f"//{place}")
+        parts = urlsplit(f"//{host_part}")
         port = parts.port
     except ValueError:
-        # Its text would show a part of the URL, which may be one of the password.
-        advice = "" if at else " (a comma within a user or password is written %2C)"
-        raise SettingsError(wrong + advice) from None
+        # Omit the ValueError's message, because it quotes part of the URL, which may be part of the password.
+        advice = "" if at_sign else " (a comma within a user or password is written %2C)"
+        raise SettingsError(message + advice) from None
     tls = scheme.lower() == "mqtts"
     if not (tls or scheme.lower() == "mqtt") or not parts.hostname or port == 0 or parts.path not in ("", "/"):
-        raise SettingsError(wrong)
-    user, colon, password = login.partition(":")
+        raise SettingsError(message)
+    user, colon, password = credentials.partition(":")
     return MqttAddress(
         parts.hostname,
         port or (MQTTS_PORT if tls else MQTT_PORT),
         tls,
-        unquote(user) if at else None,
+        unquote(user) if at_sign else None,
         unquote(password) if colon else None,
     )
 
 
 def parse_mqtt_endpoints(text: str, name: str) -> tuple[Endpoint, ...]:
-    """The brokers of setting or option `name`, `url[;weight=N][,url...]`; SettingsError for what is none."""
+    """Parse `url[;weight=N][,url...]`, the value of setting or option `name`. Raise SettingsError if invalid."""
     try:
         endpoints = parse_endpoints(text)
         for endpoint in endpoints:
@@ -106,7 +106,7 @@ def parse_mqtt_endpoints(text: str, name: str) -> tuple[Endpoint, ...]:
 
 
 def broker_urls(text: str) -> list[str]:
-    """The brokers of `mqtt`, separated by commas; the weights that agents may have are passed over."""
+    """Return the comma-separated URLs of the `mqtt` setting. Weights, which only agents use, are ignored."""
     urls = [endpoint.url for endpoint in parse_mqtt_endpoints(text, "mqtt")]
     if not 1 <= len(urls) <= BROKERS_MAX or len(set(urls)) != len(urls):
         raise SettingsError(f"mqtt names {len(urls)} brokers; name 1 to {BROKERS_MAX}, each once")

@@ -1,7 +1,6 @@
-"""The names that travel: which device, stream and function names are allowed, and what an epoch's number says.
+"""Validate device, stream and function names, and create and interpret epoch ids.
 
-**Delivery**: a name is checked where it enters (settings, function file, wire header), so that everything behind may
-trust it.
+A name is validated where it enters the system (settings, function file, wire header), so later code can trust it.
 """
 
 from __future__ import annotations
@@ -17,18 +16,20 @@ _DEVICE = re.compile(rf"[A-Za-z0-9_.-]{{1,{limits.DEVICE_ID_CHARACTERS_MAX}}}\Z"
 _NOT_IN_A_DEVICE = re.compile(r"[^A-Za-z0-9_.-]")
 _ASCII_NOT_IN_A_DEVICE = re.compile(r"[\x00-\x2c/\x3a-@\x5b-^`\x7b-\x7f]")
 _OTHER_SCRIPT = re.compile("[^\x00-\u024f\u2000-\u20cf]")
-"""Letters and signs that are neither Latin nor punctuation."""
+"""Matches characters that are neither Latin letters nor punctuation."""
 _STREAM = re.compile(rf"[A-Za-z_][A-Za-z0-9_]{{0,{limits.STREAM_NAME_CHARACTERS_MAX - 1}}}\Z")
 _FUNCTION = re.compile(rf"[A-Za-z0-9_.-]{{1,{limits.FUNCTION_NAME_CHARACTERS_MAX}}}\Z")
 
 _EPOCH_ZERO_S = 1_577_836_800
-"""2020-01-01 UTC: an epoch's upper 31 bits count seconds from here (until 2088), its lower 32 are random.
-63 bits in all, since the tables have no unsigned 64-bit column."""
+"""2020-01-01 UTC. The upper 31 bits of an epoch id count seconds from this time (until 2088); the lower 32 are random.
+
+The id has 63 bits because the tables have no unsigned 64-bit type.
+"""
 EPOCH_MAX = (1 << 63) - 1
 
 
 def check_device(name: str) -> str:
-    """`name`, if it may name a device; RejectError otherwise."""
+    """Return `name` if it is a valid device name. Otherwise raise RejectError."""
     if _DEVICE.match(name) is None or name in (".", ".."):
         raise RejectError(
             f"device name {quoted(name)} is not allowed; use 1 to {limits.DEVICE_ID_CHARACTERS_MAX} "
@@ -38,19 +39,20 @@ def check_device(name: str) -> str:
 
 
 def device_name(text: str) -> str:
-    """`text`, as the name of a host, made a device's name: what is not allowed becomes "-", what is too long is cut.
+    """Convert `text`, such as a hostname, to a valid device name by replacing invalid characters with "-" and
+    truncating.
 
-    Of a name in another script nothing would be left: it is written as domain names are (Punycode), and stays itself.
+    That would leave nothing of a name in a non-Latin script, so such a name is encoded as Punycode, like a domain name.
     """
     if _OTHER_SCRIPT.search(text):
         text = _ASCII_NOT_IN_A_DEVICE.sub("-", text[: limits.DEVICE_ID_CHARACTERS_MAX])
         text = "xn--" + text.encode("punycode").decode("ascii")
-    found = _NOT_IN_A_DEVICE.sub("-", text)[: limits.DEVICE_ID_CHARACTERS_MAX] or "device"
-    return found.replace(".", "-") if found in (".", "..") else found
+    name = _NOT_IN_A_DEVICE.sub("-", text)[: limits.DEVICE_ID_CHARACTERS_MAX] or "device"
+    return name.replace(".", "-") if name in (".", "..") else name
 
 
 def check_stream(name: str) -> str:
-    """`name`, if it may name a stream (and so a table); RejectError otherwise."""
+    """Return `name` if it is a valid stream name. Otherwise raise RejectError."""
     if _STREAM.match(name) is None:
         raise RejectError(
             f"stream name {quoted(name)} is not allowed; use a letter, then at most "
@@ -60,7 +62,7 @@ def check_stream(name: str) -> str:
 
 
 def check_function(name: str) -> str:
-    """`name`, if it may name a function; RejectError otherwise."""
+    """Return `name` if it is a valid function name. Otherwise raise RejectError."""
     if _FUNCTION.match(name) is None:
         raise RejectError(
             f"function name {quoted(name)} is not allowed; use 1 to {limits.FUNCTION_NAME_CHARACTERS_MAX} "
@@ -70,15 +72,15 @@ def check_function(name: str) -> str:
 
 
 def new_epoch(time_us: int, random_32: int, last_created_s: int) -> int:
-    """A new epoch id that holds its creation time, later than any epoch this spool made before.
+    """Return a new epoch id, which embeds a creation time later than that of any earlier epoch of this spool.
 
-    `last_created_s` is `epoch_created_s` of the spool's latest epoch (0: none): a device whose clock
-    went back still counts upwards, because the dedup state forgets closed epochs by their creation time.
+    `last_created_s` is `epoch_created_s` of the spool's latest epoch, or 0 if there is none. The time must increase
+    even if the device's clock went back, because deduplication expires epochs by their creation time.
     """
     created_s = max(time_us // 1_000_000, last_created_s + 1, _EPOCH_ZERO_S + 1)
     return (((created_s - _EPOCH_ZERO_S) & 0x7FFFFFFF) << 32) | (random_32 & 0xFFFFFFFF)
 
 
 def epoch_created_s(epoch: int) -> int:
-    """Seconds since 1970 at which the epoch was made, by its device's clock."""
+    """Return the epoch's creation time in Unix seconds, according to its device's clock."""
     return (epoch >> 32) + _EPOCH_ZERO_S

@@ -1,11 +1,12 @@
-"""What a sensor's value is as a reading: a number, a text, both, or nothing. Files, mappings and functions ask here.
+"""Convert a sensor value to a reading: a number, a string, both, or nothing. Imports, mappings and functions share
+this.
 
-None, NaN, blank text                   no reading now
-71.5, Decimal, numpy's scalars          the number
-True, on, yes / False, off, no          1 and 0, as text in any case
-"idle"                                  the text, as it is
-"71.5"                                  the text; the number where the caller says that text may hold numbers
-12345678901234567891                    the nearest number, and the digits as text, since float64 cannot hold them
+    None, NaN, blank string                 no reading
+    71.5, Decimal, numpy scalars            the number
+    True, on, yes / False, off, no          1 and 0; the words are case-insensitive
+    "idle"                                  the string, unchanged
+    "71.5"                                  the string, or the number if the caller sets `numbers_in_text`
+    12345678901234567891                    the nearest float64, plus the exact digits as a string
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ _WORD_CHARACTERS_MAX = 5
 _INTEGER = re.compile(r"[+-]?[0-9]+")
 _NUMBER = re.compile(r"[+-]?(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?|inf|infinity)", re.IGNORECASE)
 _ABSENT_TYPES = frozenset({"NAType", "NaTType", "MaskedConstant"})
-"""How pandas and numpy say that there is no value."""
+"""The types with which pandas and numpy represent a missing value."""
 
 
 class ReadingValue(NamedTuple):
-    """What goes to `readings` and what goes to `readings_text`; None: nothing does."""
+    """The value for the table `readings` and the value for `readings_text`. None means that the table gets no row."""
 
     number: float | None
     text: str | None
@@ -39,7 +40,7 @@ NO_READING = ReadingValue(None, None)
 
 
 def reading_value(value: object, *, numbers_in_text: bool = False) -> ReadingValue:
-    """What `value` is as a reading. RejectError says why it can be none; the message begins with the value.
+    """Convert `value` to a reading. Raise RejectError, whose message starts with the value, if it cannot be one.
 
     >>> reading_value("On"), reading_value("71.5"), reading_value("71.5", numbers_in_text=True)
     (ReadingValue(number=1.0, text=None), ReadingValue(number=None, text='71.5'), ReadingValue(number=71.5, text=None))
@@ -57,20 +58,20 @@ def reading_value(value: object, *, numbers_in_text: bool = False) -> ReadingVal
 
 
 def exact_float(value: int) -> float | None:
-    """`value` as float64, or None where float64 has no such number."""
+    """Return `value` as a float64, or None if it cannot be represented exactly."""
     number = _nearest(value)
     return number if number is not None and int(number) == value else None
 
 
 def whole(value: object) -> int | None:
-    """`value` as an integer, when it is one (an int, a numpy integer) but no boolean; else None."""
+    """Return `value` as an int if it is a Python or numpy integer but not a boolean. Otherwise return None."""
     if type(value) is int:
         return value
     if isinstance(value, bool) or not isinstance(value, SupportsIndex):
         return None
     try:
         return value.__index__()
-    except Exception:  # noqa: BLE001 - an array of numpy looks like an index until it is asked
+    except Exception:  # noqa: BLE001 - a numpy array has __index__, but calling it raises
         return None
 
 
@@ -80,7 +81,7 @@ def _of_integer(value: int) -> ReadingValue:
         return ReadingValue(exact, None)
     try:
         digits = str(value)
-    except ValueError:  # Python writes no number of more than 4300 digits
+    except ValueError:  # Python refuses to format an integer of more than 4300 digits.
         raise RejectError(f"{quoted(value)} is too long for a reading") from None
     return ReadingValue(_nearest(value), digits)
 
@@ -93,12 +94,12 @@ def _nearest(value: int) -> float | None:
 
 
 def _of_fraction(value: SupportsFloat) -> ReadingValue:
-    """A float, or what has one: numpy's, Decimal, Fraction."""
+    """Convert a float, or a value that converts to one, such as a numpy float, a Decimal or a Fraction."""
     try:
         number = float(value)
     except OverflowError:
         return ReadingValue(None, _checked(str(value)))
-    except Exception as error:  # noqa: BLE001 - a user's type may raise anything, and is told what it was
+    except Exception as error:  # noqa: BLE001 - a user's type may raise anything; it is reported
         if getattr(value, "is_snan", bool)():
             return NO_READING
         raise RejectError(f"{quoted(value)} gives no number: {error}") from None
@@ -108,35 +109,35 @@ def _of_fraction(value: SupportsFloat) -> ReadingValue:
         return ReadingValue(number, None)
     if math.isinf(number):
         return ReadingValue(number, None) if _is_infinite(value) else ReadingValue(None, _checked(str(value)))
-    # Decimal and Fraction may be integers that only they can hold.
+    # A Decimal or Fraction can hold an integer that float64 cannot represent exactly.
     numerator, denominator = getattr(value, "as_integer_ratio", number.as_integer_ratio)()
     return _of_integer(numerator) if denominator == 1 else ReadingValue(number, None)
 
 
 def _is_infinite(value: object) -> bool:
-    """Whether `value`, whose float64 is infinite, is so itself: a Decimal may only be beyond float64."""
+    """Return True if `value` is really infinite, and not just a Decimal that overflows float64."""
     return bool(getattr(value, "is_infinite", lambda: True)())
 
 
 def _of_text(value: str, numbers_in_text: bool) -> ReadingValue:
-    bare = value.strip()
-    if len(bare) <= _WORD_CHARACTERS_MAX:
-        lowered = bare.lower()
+    stripped = value.strip()
+    if len(stripped) <= _WORD_CHARACTERS_MAX:
+        lowered = stripped.lower()
         if lowered in ("", "nan"):
             return NO_READING
         if lowered in _WORDS:
             return ReadingValue(_WORDS[lowered], None)
     text = _checked(value if type(value) is str else str.__str__(value))
-    if not numbers_in_text or _NUMBER.fullmatch(bare) is None:
+    if not numbers_in_text or _NUMBER.fullmatch(stripped) is None:
         return ReadingValue(None, text)
-    number = float(bare)
+    number = float(stripped)
     if abs(number) < _EXACT_MAX:
         return ReadingValue(number, None)
-    if _INTEGER.fullmatch(bare):
-        exact = math.isfinite(number) and int(abs(number)) == int(bare.lstrip("+-0"))
+    if _INTEGER.fullmatch(stripped):
+        exact = math.isfinite(number) and int(abs(number)) == int(stripped.lstrip("+-0"))
         return ReadingValue(number if math.isfinite(number) else None, None if exact else text)
-    beyond = math.isinf(number) and "inf" not in bare.lower()
-    return ReadingValue(None, text) if beyond else ReadingValue(number, None)
+    overflowed = math.isinf(number) and "inf" not in stripped.lower()
+    return ReadingValue(None, text) if overflowed else ReadingValue(number, None)
 
 
 def _checked(text: str) -> str:

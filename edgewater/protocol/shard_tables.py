@@ -1,11 +1,12 @@
-"""Which partition of the log takes which shard of devices: numbered tables, recorded in the log itself.
+"""Shard tables: numbered assignments of shards to log partitions, stored in the log itself.
 
-A table is a record of the log topic `edgewater.tables`. Bridges and workers read that topic from its start
-and dedup state it: a record counts iff its number is the last counting number + 1, so two processes that write
-table 1 at the same moment agree on the first. Weights and loads enter only through such a record.
+Each table is a record in the topic `edgewater.tables`, which bridges and workers read from the start. A record is valid
+only if its number is one more than that of the last valid record. If two processes write table 1 at the same time, all
+readers therefore agree on the first. Weights and loads affect the assignment only through such a record.
 
-**Delivery**: the log keeps all tables; deduplicating them again gives the same table.
-**Bounds**: exactly SHARDS entries, partitions below 10,000.
+Guarantees: the log retains all tables, so rereading them gives the same result.
+
+Limits: a table has exactly SHARDS entries, with partition numbers below 10,000.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ __all__ = [
 
 _VERSION = 1
 PARTITIONS_MAX = 1000
-"""Of one log, as Edgewater makes them."""
+"""The largest number of partitions that Edgewater creates for a log."""
 _PARTITIONS_READ_MAX = 10_000
 
 
@@ -47,7 +48,7 @@ class Table(msgspec.Struct, array_like=True, frozen=True):
 
 
 def first_table(partition_count: int) -> Table:
-    """Table 1 of a new deployment: the ring over equal partitions."""
+    """Return table 1 of a new deployment, which assigns shards by a hash ring of equally weighted partitions."""
     return Table(_VERSION, 1, _by_ring(partition_count))
 
 
@@ -57,13 +58,16 @@ def _by_ring(partition_count: int) -> tuple[int, ...]:
 
 
 def following(current: Table, partitions: Sequence[int]) -> Table:
-    """The table after `current`."""
+    """Return the table that follows `current`, with the given assignment."""
     return Table(_VERSION, current.number + 1, tuple(partitions))
 
 
 def spread(current: Table, partition_count: int, before: int) -> Table:
-    """The table after `current` when `before` partitions became `partition_count`: shards that the ring gives to the
-    new ones go there, about their part of all, and no other shard moves."""
+    """Return the table that follows `current` after the log has grown from `before` to `partition_count` partitions.
+
+    The shards that the ring assigns to the new partitions move there, which is about their fair share. No other shard
+    moves.
+    """
     ring = _by_ring(partition_count)
     return following(
         current, [new if new >= before else old for old, new in zip(current.partitions, ring, strict=True)]
@@ -71,12 +75,12 @@ def spread(current: Table, partition_count: int, before: int) -> Table:
 
 
 def encode_table(table: Table) -> bytes:
-    """The record's value."""
+    """Return the value of the log record."""
     return msgspec.msgpack.encode(table)
 
 
 def decode_table(data: bytes) -> Table:
-    """The table in a record's value; DecodeError when it is none, StopError when it is of a newer version."""
+    """Decode the value of a log record. Raise DecodeError if it is invalid, and StopError if it has a newer version."""
     stop_at_newer(data, _VERSION, "shard table")
     try:
         table = msgspec.msgpack.decode(data, type=Table)
@@ -90,14 +94,16 @@ def decode_table(data: bytes) -> Table:
 
 
 def newest_table(records: Iterable[bytes]) -> Table | None:
-    """The current table, or None before the first. Records that do not count, or are none, are passed over;
-    StopError where one is of a newer version."""
+    """Return the current table, or None if there is none yet. Raise StopError if a record has a newer version."""
     tables = counting(records)
     return tables[-1] if tables else None
 
 
 def counting(records: Iterable[bytes]) -> list[Table]:
-    """All tables that count, in order: the table number n is at n - 1. StopError where one is of a newer version."""
+    """Return the valid tables in order, so that table n is at index n - 1.
+
+    Records that are undecodable or out of sequence are skipped. Raise StopError if a record has a newer version.
+    """
     tables: list[Table] = []
     for data in records:
         try:

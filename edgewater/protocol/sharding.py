@@ -1,11 +1,11 @@
-"""Divides devices among partitions and bridges: device -> shard by a fixed hash, shard -> owner by consistent hashing.
+"""Map devices to shards by a fixed hash, and shards to partitions or bridges by consistent hashing.
 
-The ring is Karger's consistent hashing with virtual nodes: each member owns points on a circle of 2^64, in
-proportion to its weight, and a key belongs to the member of the next point. Adding one of n equal members
-moves about 1/n of the keys, all of them to the new member. Only hashes of the names decide, so every
-process, Python version and machine computes the same.
+The ring is Karger's consistent hashing with virtual nodes. Each member owns points on a circle of 2^64 in proportion to
+its weight, and a key belongs to the member with the next point. Adding one of n equal members moves about 1/n of the
+keys, all of them to the new member. The result depends only on hashes of the names, so it is the same in every process,
+Python version and machine.
 
-**Bounds**: 1 to 4096 members, weights from 0 (owns nothing) to 1000.
+Limits: a ring has 1 to 4096 members, with weights from 0 (owns nothing) to 1000.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ _device_point = lru_cache(_DEVICES_REMEMBERED)(_point)
 
 
 def shard_of(device: str) -> int:
-    """The device's shard, 0 to SHARDS - 1, for the life of a deployment."""
+    """Return the device's shard, from 0 to SHARDS - 1. It never changes."""
     return _device_point(device) % limits.SHARDS
 
 
 class Ring:
-    """A consistent-hash ring over `members`: name -> weight (1.0 is one share)."""
+    """A consistent-hash ring over `members`, which maps each name to its relative weight."""
 
     def __init__(self, members: Mapping[str, float], virtual_nodes: int = _VIRTUAL_NODES) -> None:
         if not 1 <= len(members) <= _MEMBERS_MAX:
@@ -55,12 +55,12 @@ class Ring:
         self._owners = [name for _, name in points]
 
     def owner(self, key: str) -> str:
-        """The member that owns `key`."""
+        """Return the member that owns `key`."""
         index = bisect.bisect_right(self._points, _point(key))
         return self._owners[index % len(self._owners)]
 
 
 def shard_table(members: Mapping[str, float]) -> tuple[str, ...]:
-    """The owner of each shard, indexed by shard."""
+    """Return the owner of each shard, indexed by shard."""
     ring = Ring(members)
     return tuple(ring.owner(f"shard-{shard}") for shard in range(limits.SHARDS))

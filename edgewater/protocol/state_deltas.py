@@ -1,6 +1,6 @@
-"""A state in pieces - how it was, and what has changed since - as one value that says where each begins.
+"""Pack a state snapshot and its deltas into one value, and unpack them.
 
-One piece alone is itself.
+A snapshot without deltas is stored as it is, without any framing.
 """
 
 from __future__ import annotations
@@ -17,28 +17,28 @@ _COUNT = struct.Struct("<I")
 _SIZE = struct.Struct("<Q")
 
 
-def joined(pieces: Sequence[bytes]) -> bytes:
-    """The pieces as one value."""
-    if len(pieces) == 1:
-        return pieces[0]
-    return b"".join((_MAGIC, _COUNT.pack(len(pieces)), *(_SIZE.pack(len(piece)) for piece in pieces), *pieces))
+def joined(chunks: Sequence[bytes]) -> bytes:
+    """Return the chunks as one value that records the size of each."""
+    if len(chunks) == 1:
+        return chunks[0]
+    return b"".join((_MAGIC, _COUNT.pack(len(chunks)), *(_SIZE.pack(len(chunk)) for chunk in chunks), *chunks))
 
 
 def split(data: bytes) -> list[bytes]:
-    """The inverse of `joined`; DecodeError for what it did not make."""
+    """Return the chunks that `pack_chunks` packed. Raise DecodeError if the framing is invalid."""
     if not data.startswith(_MAGIC):
         return [data]
     try:
         (count,) = _COUNT.unpack_from(data, len(_MAGIC))
-        at = len(_MAGIC) + _COUNT.size
-        sizes = [size for (size,) in _SIZE.iter_unpack(data[at : at + count * _SIZE.size])]
+        offset = len(_MAGIC) + _COUNT.size
+        sizes = [size for (size,) in _SIZE.iter_unpack(data[offset : offset + count * _SIZE.size])]
     except struct.error as error:
         raise DecodeError(f"pieces of a state: {error}") from None
-    at += count * _SIZE.size
-    pieces = []
+    offset += count * _SIZE.size
+    chunks = []
     for size in sizes:
-        pieces.append(data[at : at + size])
-        at += size
-    if at != len(data) or len(sizes) != count:
+        chunks.append(data[offset : offset + size])
+        offset += size
+    if offset != len(data) or len(sizes) != count:
         raise DecodeError(f"{len(data)} bytes do not hold the {count} pieces that they name")
-    return pieces
+    return chunks

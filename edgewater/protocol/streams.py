@@ -1,12 +1,12 @@
-"""The streams that every deployment has, and the types of their columns.
+"""The built-in streams and their column types.
 
-`readings` is the default stream of functions; what is no number goes to `readings_text`. Rows of `dead_letters` are
-what a device itself put aside (a line of a replayed file that cannot be read): they travel like any batch, and go to
-the table of that name, as those of `clock_corrections` do.
+`readings` is the default stream of functions; values that are not numbers go to `readings_text`. `dead_letters` carries
+data that a device rejected itself, such as an unreadable line of a replayed file. It and `clock_corrections` are sent
+as ordinary batches and written to the tables of the same names.
 
-Rows of any other stream go to a table of its name, in small letters: `check_own_stream` says which names can.
+Any other stream is written to a table with its name in lowercase. `check_user_stream` validates such names.
 
-**Bounds**: a text of a dead letter is cut to DEAD_LETTER_CHARACTERS_MAX where it is made.
+Limits: the sender truncates each string of a dead letter to DEAD_LETTER_CHARACTERS_MAX.
 """
 
 from __future__ import annotations
@@ -42,35 +42,36 @@ READINGS_COLUMNS: Mapping[str, str] = {"ts": "timestamp", "name": "dictionary", 
 
 READINGS_TEXT = "readings_text"
 READINGS_TEXT_COLUMNS: Mapping[str, str] = {"ts": "timestamp", "name": "dictionary", "value": "dictionary"}
-"""Readings that are text, and the digits of integers that float64 cannot hold: see `reading_values.py`."""
+"""Readings that are strings, and the digits of integers that float64 cannot hold. See `reading_values.py`."""
 
 DEAD_LETTERS = "dead_letters"
 DEAD_LETTER_COLUMNS: Mapping[str, str] = {"ts": "timestamp", "payload": "string", "reason": "string", "place": "string"}
-"""`ts`: when it was put aside; `payload`: what could not be read, as text; `place`: where it was, `file.csv:17`."""
+"""`ts` is when the data was rejected, `payload` is the data as text, and `place` is its origin, such as `file.csv:17`.
+"""
 DEAD_LETTER_CHARACTERS_MAX = 4000
 
 DEVICE = "device"
-"""Whose a row is; a column of a batch that has rows of several devices (`wire.SHARED`)."""
+"""The column that names each row's device, in a batch with rows of several devices (`wire.MULTI_DEVICE_VERSION`)."""
 UNSET_CLOCK = "unset_clock"
-"""A column that a batch of any stream may have besides its own: text where the device's clock was not set when it gave
-the row its `ts`, null elsewhere."""
+"""An optional column in any stream. It names the device's clock if that was not yet set when the row got its `ts`, and
+is null otherwise.
+"""
 CLOCK_CORRECTIONS = "clock_corrections"
 CLOCK_CORRECTION_COLUMNS: Mapping[str, str] = {"ts": "timestamp", "clock": "string", "shift_us": "int64"}
-"""What a device learned after it had sent rows with marks: at `ts`, that `shift_us` is to be added to the `ts` of those
-whose mark is `clock`."""
+"""At `ts` the device learned that `shift_us` must be added to the timestamps of rows whose `unset_clock` is `clock`."""
 
 IMPORTED, REPLAYED = "import", "replay"
-"""What batches from files have in place of a function's name."""
+"""The function names that batches from imported and replayed files carry."""
 
 TABLES_TAKEN = frozenset({"readings_1m", READINGS_TEXT, "skipped", DEAD_LETTERS, CLOCK_CORRECTIONS})
-"""The tables that only Edgewater itself fills."""
+"""The tables that only Edgewater itself writes."""
 TABLE_CHARACTERS_MAX = 63
 PARTIALS_SUFFIX = "_partials"
-"""`<table>_partials` is the query's name for the unfolded rows of a mergeable table."""
+"""In queries, `<table>_partials` gives the unmerged partial aggregates of a mergeable table."""
 
 
 def check_own_stream(name: str) -> str:
-    """`name`, if rows that a function or a mapping makes for it can be written; RejectError otherwise."""
+    """Return `name` if a function or mapping may write to a stream of that name. Otherwise raise RejectError."""
     table = check_stream(name).lower()
     if table in TABLES_TAKEN:
         raise RejectError(

@@ -1,7 +1,8 @@
-"""Times given as numbers since 1970 UTC, in seconds, milliseconds, microseconds or nanoseconds.
+"""Convert numeric Unix timestamps in seconds, milliseconds, microseconds or nanoseconds.
 
-Where nobody says the unit, its magnitude does: below 1e11 seconds, below 1e14 milliseconds, below 1e17 microseconds,
-else nanoseconds. So each unit reaches from 1973 beyond the year 5000. Files, mappings and functions ask here.
+If the unit is not given, the magnitude decides: below 1e11 is seconds, below 1e14 milliseconds, below 1e17
+microseconds, and anything larger nanoseconds. Each unit thus covers 1973 to beyond the year 5000. Imports, mappings and
+functions share these rules.
 """
 
 from __future__ import annotations
@@ -17,17 +18,17 @@ TimeUnit = Literal["s", "ms", "us", "ns"]
 TIME_UNITS: dict[TimeUnit, str] = {"s": "seconds", "ms": "milliseconds", "us": "microseconds", "ns": "nanoseconds"}
 _FACTORS: dict[TimeUnit, int] = {"s": 1_000_000, "ms": 1_000, "us": 1}
 _NUMBER_MAX = 1 << 100
-"""Beyond any time in nanoseconds, and still an exact float. NaN is not below it either."""
+"""Larger than any valid time in nanoseconds, and exactly representable as a float. NaN also fails the comparison."""
 
 
 def time_unit(number: float) -> TimeUnit:
-    """The unit of a time given as a number, by its magnitude."""
+    """Return the unit of a numeric timestamp, judged by its magnitude."""
     size = abs(number)
     return "s" if size < 1e11 else "ms" if size < 1e14 else "us" if size < 1e17 else "ns"
 
 
 def microseconds_since_1970(number: float, unit: TimeUnit | None = None) -> int:
-    """`number` of `unit` (None: by magnitude) in whole microseconds; ValueError outside the years 1 to 9999.
+    """Convert a timestamp in `unit` (None: guess) to microseconds. Raise ValueError outside the years 1 to 9999.
 
     >>> microseconds_since_1970(1_700_000_000), microseconds_since_1970(1_700_000_000_000)
     (1700000000000000, 1700000000000000)

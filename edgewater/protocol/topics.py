@@ -1,11 +1,14 @@
-"""The names of MQTT topics and log topics, and what may stand in them.
+"""The names of the MQTT topics and the log topics.
 
-MQTT: `edgewater/batch/<shard>/<device>`, `edgewater/hello/<shard>/<device>` and `edgewater/report/<shard>/<device>`
-from the device, `edgewater/ack/<device>` to it. The shard is in the topic so that a bridge subscribes to shards, not to
-devices. QoS 1, never retained, never through a shared subscription.
+A device publishes to `edgewater/batch/<shard>/<device>`, `edgewater/hello/<shard>/<device>` and
+`edgewater/report/<shard>/<device>`, and subscribes to `edgewater/ack/<device>`. The topics contain the shard so that a
+bridge can subscribe to shards instead of devices. Messages use QoS 1, are never retained, and never go through a shared
+subscription.
 
-**Delivery**: a topic whose shard is not the hash of its device is refused, so that one device cannot write
-into another bridge's shard. **Bounds**: a topic has at most 160 characters.
+Guarantees: a topic whose shard is not the hash of its device is rejected, so a device cannot write into another
+bridge's shard.
+
+Limits: a topic has at most 160 characters.
 """
 
 from __future__ import annotations
@@ -32,39 +35,39 @@ LOG_BATCHES = "edgewater.batches"
 LOG_TABLES = "edgewater.tables"
 LOG_CHECKPOINTS = "edgewater.checkpoints"
 LOG_SHARDS = "edgewater.shards"
-"""Without records: what the bridges' group is a group of."""
+"""A topic without records. The bridges' consumer group subscribes to it only to divide the work among its members."""
 
 _ROOT = "edgewater"
 _KINDS = ("batch", "hello", "report")
-"""What devices publish."""
+"""The kinds of topics that devices publish to."""
 _TOPIC_CHARACTERS_MAX = 160
 
 
 def batch_topic(device: str) -> str:
-    """Where a device publishes its batches, gap records and closes."""
+    """Return the topic for a device's batches, gap records and close records."""
     return f"{_ROOT}/batch/{shard_of(device)}/{check_device(device)}"
 
 
 def hello_topic(device: str) -> str:
-    """Where a device says which epochs it holds."""
+    """Return the topic on which a device announces the epochs in its spool."""
     return f"{_ROOT}/hello/{shard_of(device)}/{check_device(device)}"
 
 
 def report_topic(device: str) -> str:
-    """Where a device says how it is."""
+    """Return the topic for a device's health reports."""
     return f"{_ROOT}/report/{shard_of(device)}/{check_device(device)}"
 
 
 def ack_topic(device: str) -> str:
-    """Where a device reads its acknowledgements."""
+    """Return the topic on which a device receives acknowledgements."""
     return f"{_ROOT}/ack/{check_device(device)}"
 
 
 def shard_filters(shards: range | None = None) -> list[str]:
-    """Topic filters for all that devices of `shards` (None: all of them) publish.
+    """Return the topic filters for everything that the devices of `shards` (None: all shards) publish.
 
-    Never shared ones (`$share/...`): they spread a device's batches over several bridges, out of order, and what a
-    killed member held is lost to the others.
+    These are never shared subscriptions (`$share/...`). Those would spread a device's batches over several bridges out
+    of order, and the messages held by a killed member would be lost to the others.
     """
     if shards is None:
         return [f"{_ROOT}/{kind}/+/+" for kind in _KINDS]
@@ -72,7 +75,7 @@ def shard_filters(shards: range | None = None) -> list[str]:
 
 
 def device_of(topic: str) -> tuple[str, str]:
-    """(`batch`, `hello` or `report`, device) of a topic that a device published to; DecodeError otherwise."""
+    """Return the kind (`batch`, `hello` or `report`) and the device of a topic. Raise DecodeError for other topics."""
     parts = topic[: _TOPIC_CHARACTERS_MAX + 1].split("/")
     if len(parts) != 4 or parts[0] != _ROOT or parts[1] not in _KINDS:
         raise DecodeError(f"MQTT topic {quoted(topic)} is not {_ROOT}/{'|'.join(_KINDS)}/<shard>/<device>")

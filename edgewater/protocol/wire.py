@@ -1,8 +1,8 @@
-"""The format of what devices send: a message is a batch of rows, or a record that says what will not come.
+"""The binary wire format of batches, gap records, close records and shard markers.
 
-A message is a header that never changes between versions, then a body. The header carries its own checksum,
-so that a message whose body nobody can decode still has its place: it enters the log opaque, counts for the
-acknowledged seq and becomes a dead letter.
+A message is a header, whose layout is the same in all versions, followed by a body. The header has its own checksum.
+A message with an undecodable body therefore keeps its position in the sequence: it is appended to the log as it is,
+advances the acknowledged seq and becomes a dead letter.
 
     offset size field (little-endian)
     0      2    magic ED 47
@@ -23,11 +23,12 @@ acknowledged seq and becomes a dead letter.
     60     ...  device, stream, function (ASCII), trace (24 bytes or none)
     end-4  4    CRC-32 (zlib) of the header before it
 
-docs/internals/wire.md has the bodies of each kind; tests/golden/wire has a message of each.
+docs/internals/wire.md describes the body of each kind, and tests/golden/wire has an example of each.
 
-**Delivery**: pure; any bytes are decoded or rejected with DecodeError, nothing else.
-**Bounds**: HEADER_BYTES_MAX, BATCH_BYTES_MAX, BODY_RAW_BYTES_MAX, BATCH_ROWS_MAX, BATCH_COLUMNS_MAX; sizes are
-checked before memory is taken, and a body is never inflated beyond the size its header declares.
+Guarantees: decoding arbitrary bytes either succeeds or raises DecodeError.
+
+Limits: HEADER_BYTES_MAX, BATCH_BYTES_MAX, BODY_RAW_BYTES_MAX, BATCH_ROWS_MAX and BATCH_COLUMNS_MAX. Sizes are
+checked before memory is allocated, and a body is never inflated beyond the size its header declares.
 """
 
 from __future__ import annotations
@@ -74,8 +75,11 @@ _FIXED = struct.Struct("<2sHBBBBQQQIIII8sBBBB")
 _CRC = struct.Struct("<I")
 _BODY_VERSION = 1
 SHARED = 2
-"""The body version of a batch whose rows are of several devices, named in its column `device`. Its own device is the
-producer session that collected them. Only in the log: a device speaks for itself alone."""
+"""The body version of a batch with rows of several devices, which its `device` column names.
+
+The device in its header is the producer that collected the rows. Such batches occur only in the log, because a device
+may send only its own rows.
+"""
 _NO_VERSION = bytes(limits.FUNCTION_VERSION_BYTES)
 _SEQ_MAX = 1 << 62
 _COMPRESS_FROM_BYTES = 512
@@ -84,7 +88,7 @@ assert _FIXED.size == 60
 
 
 class Kind(IntEnum):
-    """What a message is."""
+    """The type of a message: a batch, a gap record (SKIP), the end of an epoch (CLOSE), or a shard marker (OUT, IN)."""
 
     BATCH = 1
     SKIP = 2
@@ -102,7 +106,7 @@ class Coding(IntEnum):
 
 
 class Reason(IntEnum):
-    """Why seqs will never come."""
+    """The reason why the batches in a gap record will never arrive."""
 
     NONE = 0
     DROPPED = 1
@@ -111,11 +115,11 @@ class Reason(IntEnum):
 
 
 _KINDS = {kind.value: kind for kind in Kind}
-"""Calling an enum is slow."""
+"""A lookup table, because calling an enum is slow."""
 
 
 class Header(msgspec.Struct, frozen=True, gc=False):
-    """The fixed part of a message. `function_version` is 8 bytes, `trace` 24 or none."""
+    """The decoded header of a message. `function_version` has 8 bytes, and `trace` has 24 bytes or is empty."""
 
     kind: Kind
     device: str
@@ -137,27 +141,27 @@ class Header(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def table_number(self) -> int:
-        """Of a marker: the number of the shard table it belongs to."""
+        """For a marker, the number of the shard table that it belongs to."""
         return self.epoch
 
     @property
     def shard(self) -> int:
-        """Of a marker: the shard that moves."""
+        """For a marker, the shard that moves."""
         return self.seq_first
 
     @property
     def out_offset(self) -> int:
-        """Of an IN marker: the offset of its OUT in the old partition."""
+        """For an IN marker, the offset of the matching OUT marker in the old partition."""
         return self.seq_last
 
     @property
     def out_partition(self) -> int:
-        """Of an IN marker: the old partition."""
+        """For an IN marker, the old partition."""
         return self.rows
 
 
 class Skipped(msgspec.Struct, frozen=True):
-    """What a gap record says of one seq."""
+    """One batch that a gap record lists."""
 
     seq: int
     stream: str
@@ -182,13 +186,14 @@ def _message(
     compress: bool = False,
     bytes_max: int = limits.BATCH_BYTES_MAX,
 ) -> bytes:
-    raw_bytes, coding = len(body), Coding.NONE
+    raw_bytes = len(body)
+    coding = Coding.NONE
     if raw_bytes > limits.BODY_RAW_BYTES_MAX:
         raise LimitError("batch body bytes", raw_bytes, limits.BODY_RAW_BYTES_MAX, "return fewer rows at once")
     if compress and raw_bytes >= _COMPRESS_FROM_BYTES:
-        smaller = zlib.compress(body, 1)
-        if len(smaller) < raw_bytes * 0.9:
-            body, coding = smaller, Coding.ZLIB
+        compressed = zlib.compress(body, 1)
+        if len(compressed) < raw_bytes * 0.9:
+            body, coding = compressed, Coding.ZLIB
     names = device.encode() + stream.encode() + function.encode() + trace
     size = _FIXED.size + len(names) + _CRC.size
     if size + len(body) > bytes_max:
@@ -218,7 +223,7 @@ def _message(
 
 
 def encode_columns(columns: Sequence[Column]) -> bytes:
-    """The body of a batch. All columns have the same rows; raises RejectError or LimitError otherwise."""
+    """Encode columns of equal length as the body of a batch. Raise RejectError or LimitError if they are invalid."""
     rows = columns[0].rows if columns else 0
     if not 1 <= rows <= limits.BATCH_ROWS_MAX:
         raise LimitError("batch rows", rows, limits.BATCH_ROWS_MAX, "a batch has at least 1 row and at most that many")
@@ -251,7 +256,7 @@ def encode_batch(
     shared: bool = False,
     compress: bool = True,
 ) -> bytes:
-    """One batch around the `body` that `encode_columns` made; `rows` is their number of rows, `shared` see SHARED."""
+    """Encode a batch around a `body` from `encode_columns`. Set `shared` if its rows are from several devices."""
     return _message(
         Kind.BATCH,
         body,
@@ -272,7 +277,7 @@ def encode_batch(
 def encode_skip(
     *, device: str, epoch: int, seq_first: int, seq_last: int, reason: Reason, skipped: Sequence[Skipped] = ()
 ) -> bytes:
-    """A gap record for `seq_first` to `seq_last`. `skipped` has each of them, or is empty where nobody knows."""
+    """Encode a gap record for `seq_first` to `seq_last`. `skipped` lists each batch, or is empty if unknown."""
     body = b""
     if skipped:
         span = seq_last - seq_first + 1
@@ -300,15 +305,18 @@ def encode_skip(
 
 
 def encode_close(*, device: str, epoch: int, seq_last: int) -> bytes:
-    """A hint that the epoch's maker sends no seq above `seq_last` any more."""
+    """Encode a close record: a hint that the epoch's creator will send no seq above `seq_last`."""
     return _message(Kind.CLOSE, b"", device=check_device(device), epoch=epoch, seq_first=seq_last, seq_last=seq_last)
 
 
 def encode_marker(
     kind: Kind, *, shard: int, table_number: int, out_partition: int = 0, out_offset: int = 0, state: bytes = b""
 ) -> bytes:
-    """An OUT marker, or an IN marker with place of its OUT and the dedup state of the shard there. LimitError
-    where that does not fit into a record of the log, the only place where markers are."""
+    """Encode an OUT marker, or an IN marker with the position of its OUT and the shard's deduplication state there.
+
+    Raises:
+        LimitError: The marker does not fit in a log record. Markers occur only in the log.
+    """
     return _message(
         kind,
         state,
@@ -322,7 +330,7 @@ def encode_marker(
 
 
 def message_header(data: bytes | memoryview) -> Header:
-    """The header at the start of `data`; DecodeError when there is none that holds together."""
+    """Parse the header at the start of `data`. Raise DecodeError if it is invalid."""
     if len(data) < _FIXED.size + _CRC.size:
         raise DecodeError(f"message of {len(data)} bytes; a header alone has at least {_FIXED.size + _CRC.size}")
     (
@@ -354,10 +362,10 @@ def message_header(data: bytes | memoryview) -> Header:
         )
     if zlib.crc32(data[:names_end]) != _CRC.unpack_from(data, names_end)[0]:
         raise DecodeError("header checksum does not match; the message was damaged on the way")
-    trace_at = names_end - trace_bytes
+    trace_start = names_end - trace_bytes
     try:
         device, stream, function = _names(
-            bytes(data[_FIXED.size : trace_at]), device_bytes, stream_bytes, kind == Kind.BATCH
+            bytes(data[_FIXED.size : trace_start]), device_bytes, stream_bytes, kind == Kind.BATCH
         )
         header = Header(
             _KINDS.get(kind) or Kind(kind),
@@ -369,7 +377,7 @@ def message_header(data: bytes | memoryview) -> Header:
             stream,
             function,
             function_version,
-            bytes(data[trace_at:names_end]),
+            bytes(data[trace_start:names_end]),
             Reason(reason) if reason else Reason.NONE,
             body_version,
             coding,
@@ -385,7 +393,7 @@ def message_header(data: bytes | memoryview) -> Header:
 
 @lru_cache(_NAMES_REMEMBERED)
 def _names(names: bytes, device_bytes: int, stream_bytes: int, has_stream: bool) -> tuple[str, str, str]:
-    """Device, stream and function of a header, each checked where it is there. ValueError, RejectError."""
+    """Return the device, stream and function of a header. Raise ValueError or RejectError for an invalid name."""
     text = names.decode("ascii")
     device, stream = text[:device_bytes], text[device_bytes : device_bytes + stream_bytes]
     function = text[device_bytes + stream_bytes :]
@@ -417,22 +425,24 @@ def _checked_header(header: Header) -> Header:
 
 
 def declared_body_bytes(data: bytes) -> int:
-    """The decompressed size that a message's header declares, unchecked and without the cost of decoding it: for
-    bounding memory before a message is worth its checks. 0 for what does not begin as a message."""
+    """Return the decompressed body size that a header declares, or 0 if `data` does not start like a message.
+
+    Nothing is validated, so this is cheap enough for bounding memory before a message is decoded.
+    """
     return int.from_bytes(data[40:44], "little") if data[:2] == _MAGIC else 0
 
 
 def decode_header(data: bytes | memoryview) -> tuple[Header, memoryview]:
-    """Header and body (as sent) of one whole message; DecodeError when the header does not hold together.
+    """Split a message into its header and its still encoded body. Raise DecodeError if the header is invalid.
 
-    The body is not checked here: bridges pass it on opaque.
+    The body is not checked, because bridges forward it without decoding it.
     """
     header = message_header(data)
     return header, memoryview(data)[header.header_bytes :]
 
 
 def of_epoch(message: bytes, epoch: int) -> bytes:
-    """The same message with another epoch in its header: only for one that nobody has seen yet."""
+    """Return the message with another epoch in its header. This is safe only if the message has never been sent."""
     size = message_header(message).header_bytes
     head = b"".join((message[:8], struct.pack("<Q", epoch), message[16 : size - _CRC.size]))
     return b"".join((head, _CRC.pack(zlib.crc32(head)), message[size:]))
@@ -470,28 +480,27 @@ _skipped_decoder = msgspec.msgpack.Decoder(tuple[list[str], bytes, bytes])
 
 
 def batch_body(header: Header, body: memoryview) -> bytes:
-    """The body of a batch as `encode_columns` made it, or the state in an IN marker; DecodeError when it is not
-    what its header describes."""
+    """Verify and decompress the body of a batch or an IN marker. Raise DecodeError if it does not match the header."""
     return _raw_body(header, body)
 
 
 def decode_columns(header: Header, body: memoryview) -> list[Column]:
-    """The columns of a batch, shapes checked, values not; DecodeError when they are none."""
+    """Decode the columns of a batch, checking buffer sizes but not values. Raise DecodeError if they are invalid."""
     return decode_body(_raw_body(header, body), header.rows)
 
 
 def decode_body(raw: bytes, rows: int) -> list[Column]:
-    """The columns of `rows` rows in a body that `encode_columns` made; as `decode_columns`."""
+    """Decode the columns of an uncompressed body with `rows` rows. Raise DecodeError if they are invalid."""
     try:
-        found = _columns_decoder.decode(raw)
+        raw_columns = _columns_decoder.decode(raw)
     except UNREADABLE as error:
         raise DecodeError(f"body is not columns: {error}") from None
-    if not 1 <= len(found) <= limits.BATCH_COLUMNS_MAX or not 1 <= rows <= limits.BATCH_ROWS_MAX:
-        raise DecodeError(f"{len(found)} columns of {rows} rows; see limits BATCH_COLUMNS_MAX and BATCH_ROWS_MAX")
-    if len({item[0] for item in found}) != len(found):
+    if not 1 <= len(raw_columns) <= limits.BATCH_COLUMNS_MAX or not 1 <= rows <= limits.BATCH_ROWS_MAX:
+        raise DecodeError(f"{len(raw_columns)} columns of {rows} rows; see limits BATCH_COLUMNS_MAX and BATCH_ROWS_MAX")
+    if len({item[0] for item in raw_columns}) != len(raw_columns):
         raise DecodeError("two columns have the same name")
     columns = []
-    for name, type_index, validity, buffers, names, width in found:
+    for name, type_index, validity, buffers, names, width in raw_columns:
         if not 0 <= type_index < len(TYPES):
             raise DecodeError(f"column {name!r} has type number {type_index}; known are 0 to {len(TYPES) - 1}")
         columns.append(check_column(Column(name, TYPES[type_index], rows, validity, buffers, names, width)))
@@ -499,7 +508,7 @@ def decode_body(raw: bytes, rows: int) -> list[Column]:
 
 
 def decode_skipped(header: Header, body: memoryview) -> list[Skipped]:
-    """What a gap record lists, one entry a seq, or nothing where nobody knew; DecodeError when damaged."""
+    """Return the batches that a gap record lists (none if they were unknown). Raise DecodeError if it is damaged."""
     raw = _raw_body(header, body)
     if not raw:
         return []

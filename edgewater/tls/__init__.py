@@ -1,1 +1,1 @@
-"""Certificates as device, services and CA share them: files, requests, TLS."""
+"""The TLS code that devices, services and the CA share: certificate files, enrollment messages and SSL contexts."""

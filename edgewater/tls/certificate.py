@@ -1,8 +1,10 @@
-"""What a certificate says of its holder: name and times, read without a library for X.509, which devices do not have.
+"""Read the common name and validity period of an X.509 certificate, without a library that devices would have to
+install.
 
-Only one's own certificate is read here, from one's own disk; whom to trust is decided by TLS. Layout: RFC 5280, 4.1.
+This parser is used only for the process's own certificate on local disk. Trust decisions are left to TLS. The layout is
+that of RFC 5280, section 4.1.
 
-**Bounds**: of DER, what that layout needs: lengths of up to 4 bytes, tags of one byte.
+Limits: only DER elements with one-byte tags and lengths of up to 4 bytes are supported.
 """
 
 from __future__ import annotations
@@ -24,19 +26,19 @@ _END = "-----END CERTIFICATE-----"
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """Whose certificate it is, and from when until when it holds (Unix seconds)."""
+    """The common name of a certificate and its validity period in Unix seconds."""
 
     name: str
     from_s: int
     until_s: int
 
-    def at(self, share: float) -> float:
-        """The moment after this share of its life."""
-        return self.from_s + share * (self.until_s - self.from_s)
+    def at(self, fraction: float) -> float:
+        """Return the time at which this fraction of the validity period has passed."""
+        return self.from_s + fraction * (self.until_s - self.from_s)
 
 
 def read_holder(pem: str) -> Holder:
-    """Of the first certificate in `pem`; DecodeError when it is none."""
+    """Parse the first certificate in `pem`. Raise DecodeError if it is invalid."""
     try:
         der = ssl.PEM_cert_to_DER_cert(pem[: pem.index(_END) + len(_END)].strip())
         _, certificate = next(_elements(der))
@@ -46,29 +48,29 @@ def read_holder(pem: str) -> Holder:
         start, end = (_time(tag, content) for tag, content in _elements(validity))
         return Holder(_common_name(subject), start, end)
     except StopIteration:
-        raise DecodeError("this is no certificate: it ends too early") from None
+        raise DecodeError("invalid certificate: it ends too early") from None
     except ValueError as error:
-        raise DecodeError(f"this is no certificate: {error}") from None
+        raise DecodeError(f"invalid certificate: {error}") from None
 
 
 def _elements(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """(tag, content) of each DER element in `data`."""
-    at = 0
-    while at < len(data):
-        if at + 2 > len(data):
-            raise ValueError("half an element")
-        tag, size = data[at], data[at + 1]
-        at += 2
+    """Yield the tag and content of each DER element in `data`."""
+    offset = 0
+    while offset < len(data):
+        if offset + 2 > len(data):
+            raise ValueError("an element is truncated")
+        tag, size = data[offset], data[offset + 1]
+        offset += 2
         if size > 0x84 or size == 0x80:
-            raise ValueError("a length of more than 4 bytes")
+            raise ValueError("a length has more than 4 bytes")
         if size > 0x80:
-            digits = size - 0x80
-            size = int.from_bytes(data[at : at + digits])
-            at += digits
-        if at + size > len(data):
-            raise ValueError("an element longer than what holds it")
-        yield tag, data[at : at + size]
-        at += size
+            length_bytes = size - 0x80
+            size = int.from_bytes(data[offset : offset + length_bytes])
+            offset += length_bytes
+        if offset + size > len(data):
+            raise ValueError("an element is longer than its container")
+        yield tag, data[offset : offset + size]
+        offset += size
 
 
 def _time(tag: int, content: bytes) -> int:
@@ -76,7 +78,7 @@ def _time(tag: int, content: bytes) -> int:
     if tag == _UTC_TIME:
         text = ("19" if text[:2] >= "50" else "20") + text
     elif tag != _GENERALIZED_TIME:
-        raise ValueError("no time where one belongs")
+        raise ValueError("its validity period is not a time")
     return int(datetime.strptime(text, "%Y%m%d%H%M%SZ").replace(tzinfo=UTC).timestamp())
 
 

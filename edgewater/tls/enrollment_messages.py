@@ -1,15 +1,18 @@
-"""What a device and the CA say to each other: the one-time token, two requests, one answer.
+"""The enrollment token, and the messages between a device and the CA.
 
-    GET  /authorities   whom to trust; anybody may ask, and a device believes what has the token's fingerprint
-    POST /enrol         Enrol: the token's secret and a signing request; Granted, or Refused
-    POST /renew         Renew; the present certificate, shown in the TLS handshake, says who asks; Granted, or Refused
+    GET  /authorities   The CA certificates. Anyone may ask; a device trusts the one with its token's fingerprint.
+    POST /enrol         EnrollRequest: the token's secret and a certificate signing request.
+    POST /renew         RenewRequest. The current certificate in the TLS handshake identifies the caller.
 
-A token is `edgewater-1-` and base64url of checksum (4 bytes), fingerprint (SHA-256 of the CA's certificate),
-secret, URL. The device so has to trust nothing beforehand, and its secret goes to nobody but the CA that made
-it.
+Both POST requests return a CertificateGrant or a CertificateRefusal.
 
-**Delivery**: the same token with the same key gets the same certificate again, so a lost answer costs another try.
-**Bounds**: the sizes below; a token holds a URL of at most URL_CHARACTERS_MAX.
+A token is `edgewater-1-` followed by the base64url of a checksum (4 bytes), the SHA-256 fingerprint of the CA's
+certificate, the secret and the CA's URL. A device therefore needs no prior trust, and sends the secret only to the CA
+that created it.
+
+Guarantees: the same token with the same key gets the same certificate again, so a lost response can be retried.
+
+Limits: REQUEST_BYTES_MAX and RESPONSE_BYTES_MAX. The URL in a token has at most URL_CHARACTERS_MAX.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ CA_SERVICE = "service:ca"
 """The name in the certificate of the CA service. The CA issues it to nobody else."""
 REQUEST_BYTES_MAX = 16 * 1024
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
-"""The list of what was revoked is in it: about 40 bytes a certificate."""
+"""A response includes the revocation list, which takes about 40 bytes for each certificate."""
 SECRET_BYTES = 20
 URL_CHARACTERS_MAX = 300
 _START = "edgewater-1-"
@@ -56,22 +59,25 @@ T = TypeVar("T")
 
 
 class Enrol(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """Whoever has `secret` wants a certificate for the key of `request` (PKCS #10, PEM)."""
+    """A request for a certificate for the key in `request` (PKCS #10, PEM), authorized by the token's `secret`."""
 
     secret: bytes
     request: str
     name: str = ""
-    """What the device is called, for a token that is good for any; the others have a name."""
+    """The device's name, if the token is valid for any device. Other tokens are bound to a name."""
 
 
 class Renew(msgspec.Struct, forbid_unknown_fields=True):
-    """The holder trusts the CAs whose text has this SHA-256: only then may they issue what others show it."""
+    """A renewal request. `trusts` is the SHA-256 of the CA certificates that the caller trusts.
+
+    A new CA may issue the certificates that peers present to the caller only once the caller trusts that CA.
+    """
 
     trusts: bytes
 
 
 class Granted(msgspec.Struct):
-    """What belongs into the client certificate's folder, as PEM; an empty text: keep what is there."""
+    """The PEM files for the identity folder. An empty string means that the existing file stays."""
 
     certificate: str
     authorities: str
@@ -79,14 +85,14 @@ class Granted(msgspec.Struct):
 
 
 class Refused(msgspec.Struct):
-    """Why not, for a person."""
+    """A rejection, with a reason for the user to read."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A one-time token; its text is a secret."""
+    """A one-time enrollment token. Its text form is a secret."""
 
     url: str
     fingerprint: bytes
@@ -96,28 +102,28 @@ class Token:
         return f"Token({self.url!r}, ***)"
 
     def text(self) -> str:
-        """As a person copies it."""
+        """Return the token in the form that users copy."""
         body = self.fingerprint + self.secret + self.url.encode()
         return _START + base64.urlsafe_b64encode(_checksum(body) + body).rstrip(b"=").decode()
 
     @classmethod
     def read(cls, text: str) -> Token:
-        """The token that `text` is; DecodeError, which does not show it, when a part of it is missing."""
+        """Parse a token. Raise DecodeError, without revealing the text, if it is incomplete or invalid."""
         text = "".join(text.split())
-        wrong = "this is no whole token; copy all that `edgewater enroll` printed, from edgewater-1- on"
-        coded = text.removeprefix(_START)
-        if coded == text or len(text) > 2 * URL_CHARACTERS_MAX:
-            raise DecodeError(wrong)
+        message = "the token is incomplete; copy all that `edgewater enroll` printed, starting with edgewater-1-"
+        encoded = text.removeprefix(_START)
+        if encoded == text or len(text) > 2 * URL_CHARACTERS_MAX:
+            raise DecodeError(message)
         try:
-            data = base64.b64decode(coded + "=" * (-len(coded) % 4), altchars=b"-_", validate=True)
+            data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
             body = data[_CHECKSUM_BYTES:]
             secret_end = _FINGERPRINT_BYTES + SECRET_BYTES
             url = body[secret_end:].decode()
             if data[:_CHECKSUM_BYTES] != _checksum(body) or not url:
-                raise DecodeError(wrong)
+                raise DecodeError(message)
             host_and_port(url)
         except (ValueError, SettingsError):
-            raise DecodeError(wrong) from None
+            raise DecodeError(message) from None
         return cls(url, body[:_FINGERPRINT_BYTES], body[_FINGERPRINT_BYTES:secret_end])
 
 
@@ -126,39 +132,39 @@ def _checksum(body: bytes) -> bytes:
 
 
 def fingerprint_of(der: bytes) -> bytes:
-    """Of a certificate."""
+    """Return the SHA-256 of a DER certificate."""
     return hashlib.sha256(der).digest()
 
 
 def host_and_port(url: str) -> tuple[str, int]:
-    """Of a CA's URL, `https://host[:port]`; SettingsError otherwise."""
+    """Return the host and port of `https://host[:port]`. Raise SettingsError for any other URL."""
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError:
         host, port = None, None
         parts = urlsplit("")
-    plain = (
+    is_bare_https = (
         parts.scheme == "https" and parts.path in ("", "/") and not (parts.query or parts.fragment or parts.username)
     )
-    if not plain or not host or port == 0 or len(url) > URL_CHARACTERS_MAX:
-        raise SettingsError(f"the authority's URL {quoted(url)} is not https://host:port")
+    if not is_bare_https or not host or port == 0 or len(url) > URL_CHARACTERS_MAX:
+        raise SettingsError(f"the CA's URL {quoted(url)} is not https://host:port")
     return host, port or 443
 
 
 def digest_of(authorities: str) -> bytes:
-    """What `Renew.trusts` says of them."""
+    """Return the digest of the CA certificates for `RenewRequest.trusts`."""
     return hashlib.sha256(authorities.encode()).digest()
 
 
 def encode(message: Enrol | Renew | Granted | Refused) -> bytes:
-    """As JSON."""
+    """Encode a message as JSON."""
     return msgspec.json.encode(message)
 
 
 def decode(data: bytes, kind: type[T]) -> T:
-    """A message of `kind`; DecodeError, without its content, when it is none."""
+    """Decode a JSON message of type `kind`. Raise DecodeError, without revealing the content, if it is invalid."""
     try:
         return msgspec.json.decode(data, type=kind)
     except UNREADABLE:
-        raise DecodeError(f"this is no {kind.__name__} message") from None
+        raise DecodeError(f"invalid {kind.__name__} message") from None

@@ -1,7 +1,7 @@
-"""Why a TLS connection was not made, in words for a person at either end of it, and what to do.
+"""Explain a failed TLS handshake to the operator at either end, with the next step.
 
-"Its" certificate is the other side's, "ours" the one of the folder `identity`. The codes are OpenSSL's: those of its
-check of a certificate (x509_vfy.h), and the names of the alerts by which the other side says what it found.
+In the messages, "its certificate" is the peer's, and "our certificate" is the one in the `identity` folder. The keys
+are OpenSSL's verification codes (x509_vfy.h) and its names for the alerts that the peer sends.
 """
 
 from __future__ import annotations
@@ -11,26 +11,26 @@ import ssl
 __all__ = ["explained"]
 
 _AUTHORITY = (
-    "is of an authority that we do not know; add that to authorities.pem in the folder identity, or join with the line "
-    "that `edgewater enroll` prints there"
+    "was issued by an unknown CA; add that CA to authorities.pem in the identity folder, or join with the line that "
+    "`edgewater enroll` prints there"
 )
 _CHECKED = {
-    7: _AUTHORITY,  # one of the same name, made anew
+    7: _AUTHORITY,  # A recreated CA with the same name.
     9: "is not valid yet; set the clocks of both machines (sudo timedatectl set-ntp true)",
     10: "has expired; issue a new one for it",
     12: "cannot be checked, our revoked.pem has expired; fetch a new one",
-    3: "cannot be checked, our revoked.pem is of another authority; fetch a new one",
+    3: "cannot be checked, our revoked.pem is from another CA; fetch a new one",
     18: _AUTHORITY,
     19: _AUTHORITY,
     20: _AUTHORITY,
     21: _AUTHORITY,
     23: "was revoked; issue a new one for it",
-    26: "is made for the other end of a connection; issue one for servers and clients",
+    26: "has the wrong extended key usage; issue one for both servers and clients",
     62: "does not name this host; connect by a name that it has, or issue one with this name",
     64: "does not name this address; connect by a name that it has, or issue one with this address",
 }
-"""Verify code -> what is wrong with its certificate."""
-_ANEW = " (`edgewater enroll NAME` where the authority is, then `edgewater agent enroll` here)"
+"""The problem with the peer's certificate, for each verification code."""
+_ANEW = " (`edgewater enroll NAME` on the CA's machine, then `edgewater agent enroll` here)"
 _TOLD = {
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it wants a certificate and we showed none; set identity, or join with "
     "the line that `edgewater enroll` prints there",
@@ -38,29 +38,29 @@ _TOLD = {
     "SSLV3_ALERT_BAD_CERTIFICATE": "it does not accept our certificate; see that the clocks are right (sudo "
     "timedatectl set-ntp true), and that it names our host",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it does not accept our certificate; see its own log for the reason",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": f"our certificate has expired; issue a new one for the folder identity{_ANEW}",
-    "SSLV3_ALERT_CERTIFICATE_REVOKED": f"our certificate was revoked; issue a new one for the folder identity{_ANEW}",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": f"our certificate has expired; issue a new one for the identity folder{_ANEW}",
+    "SSLV3_ALERT_CERTIFICATE_REVOKED": f"our certificate was revoked; issue a new one for the identity folder{_ANEW}",
     "TLSV1_ALERT_UNKNOWN_CA": "it does not know our certificate's authority; add that to its authorities.pem, or get a "
     "certificate there: `edgewater enroll` prints how",
     "TLSV1_ALERT_PROTOCOL_VERSION": "it does not speak TLS 1.2 or newer; upgrade it",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it showed no certificate; give it an identity",
     "UNSUPPORTED_PROTOCOL": "it does not speak TLS 1.2 or newer; upgrade it",
 }
-"""Reason -> what it means."""
+"""The explanation of each `SSLError.reason`."""
 _NO_TLS = "it speaks no TLS on this port; give both sides an identity, or neither"
 
 
 def explained(error: Exception) -> str:
-    """What is wrong, and the next step, for what a handshake (or the first read after one) raised."""
+    """Return the cause and the next step for an error from a handshake, or from the first read after it."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        found = _CHECKED.get(error.verify_code)
-        return f"its certificate {found}" if found else f"its certificate is not accepted: {error.verify_message}"
+        problem = _CHECKED.get(error.verify_code)
+        return f"its certificate {problem}" if problem else f"its certificate is not accepted: {error.verify_message}"
     reason = getattr(error, "reason", None) or ""
     if reason in _TOLD:
         return _TOLD[reason]
     if "ALERT" in reason:
         return f"it refuses the connection ({reason.lower().replace('_', ' ')}); see its own log for the reason"
     if isinstance(error, (ssl.SSLError, ConnectionError)):
-        # Bytes that are no TLS, or an end without a word: servers without TLS take a handshake for damage.
+        # The peer sent non-TLS bytes or just disconnected, as servers without TLS do when they receive a handshake.
         return _NO_TLS
     return f"{getattr(error, 'strerror', None) or error}; check the address, and that it runs"

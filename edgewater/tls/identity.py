@@ -1,16 +1,17 @@
-"""Who a process is on the network: a folder with its key, its certificate and the CAs it trusts.
+"""Create SSL contexts from an identity: a folder with a process's key, its certificate and the CAs that it trusts.
 
-    key.pem            the private key, mode 0600; it never leaves the machine that made it
-    certificate.pem    its certificate (and intermediate ones); the common name is the device, or the service
-    authorities.pem    whom it trusts: one CA, or two while one takes over from the other
-    revoked.pem        certificates that those CAs took back (optional; servers refuse them)
-    renewal.url        where the certificate is renewed (optional), and a hash of the token that it came with
+    key.pem            the private key, mode 0600; it never leaves the machine that generated it
+    certificate.pem    the certificate and any intermediates; the common name is the device or service
+    authorities.pem    the trusted CA, or two of them during a CA rotation
+    revoked.pem        the CAs' revocation lists, which servers enforce (optional)
+    renewal.url        where to renew the certificate, and a hash of the enrollment token (optional)
 
-Devices and services have the same files, so every part has one setting for them: `identity`. Files may be replaced
-while a process runs: its contexts look at them before each handshake, so the next connection has what is new.
+Devices and services use the same files, so they all have one setting for them: `identity`. The files may be replaced
+while a process runs. Its contexts check them before each handshake, so the next connection uses the new ones. Both ends
+present a certificate, and TLS 1.2 is the minimum.
 
-**Delivery**: reads only, but for finishing what a new enrolment left half done (`identity_files.py`). Files that do not
-fit each other do not replace what worked. **Bounds**: TLS 1.2 is the least; both ends show a certificate.
+Guarantees: this module only reads, except to finish an interrupted enrollment (see `identity_files.py`). Files that do
+not match each other never replace a working context.
 """
 
 from __future__ import annotations
@@ -28,26 +29,34 @@ from .identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, adopt
 
 __all__ = ["AUTHORITIES", "CERTIFICATE", "KEY", "REVOKED", "client_context", "holder_of", "server_context", "stamp_of"]
 
-_HOW = "`edgewater agent enroll` makes it anew"
+_HOW = "`edgewater agent enroll` recreates it"
 _FILES = (KEY, CERTIFICATE, AUTHORITIES, REVOKED)
 
 log = logging.getLogger("edgewater.identity")
 
 
 def client_context(directory: Path) -> ssl.SSLContext:
-    """To connect as `directory` says, to servers whose certificate names their host. SettingsError names the file."""
+    """Return a client context that verifies the server's certificate and hostname.
+
+    Raises:
+        SettingsError: A file in `directory` is missing or invalid. The message names it.
+    """
     return _Following(ssl.PROTOCOL_TLS_CLIENT).follow(directory)
 
 
 def server_context(directory: Path) -> ssl.SSLContext:
-    """To listen as `directory` says, to clients with a certificate that was not revoked. SettingsError as above."""
+    """Return a server context that requires a client certificate that has not been revoked.
+
+    Raises:
+        SettingsError: A file in `directory` is missing or invalid. The message names it.
+    """
     context = _Following(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = ssl.CERT_REQUIRED
     return context.follow(directory)
 
 
 def holder_of(directory: Path) -> Holder:
-    """Whose client certificate it is, and until when. SettingsError names the file."""
+    """Return the name and validity period of the identity's certificate. Raise SettingsError if it is unreadable."""
     path = directory / CERTIFICATE
     _load(directory, adopt)
     try:
@@ -59,27 +68,27 @@ def holder_of(directory: Path) -> Holder:
 
 
 def stamp_of(directory: Path) -> tuple[tuple[int, int], ...]:
-    """Changes with the client certificate's files."""
+    """Return a value that changes whenever one of the identity's files changes."""
     return tuple(_stamp(directory / name) for name in _FILES)
 
 
 def _stamp(path: Path) -> tuple[int, int]:
     try:
-        found = path.stat()
+        stat = path.stat()
     except OSError:
         return 0, 0
-    return found.st_ino, found.st_mtime_ns
+    return stat.st_ino, stat.st_mtime_ns
 
 
 class _Following(ssl.SSLContext):
-    """A context that loads its folder anew when that has changed; made by `client_context` and `server_context`."""
+    """An SSL context that reloads its identity folder when the files change."""
 
     _directory: Path
     _stamp: tuple[tuple[int, int], ...]
     _newer: ssl.SSLContext | None = None
 
     def follow(self, directory: Path) -> ssl.SSLContext:
-        """Load `directory`, and look at it from now on."""
+        """Load `directory`, and check it for changes before each later handshake."""
         self.minimum_version = ssl.TLSVersion.TLSv1_2
         _load(directory, adopt)
         self._directory, self._stamp = directory, stamp_of(directory)
@@ -87,7 +96,7 @@ class _Following(ssl.SSLContext):
         return self
 
     def _latest(self) -> ssl.SSLContext | None:
-        """A context with what has come since this one was made, None while that is nothing."""
+        """Return a context with the latest valid files, or None if this context's own files are still the latest."""
         stamp = stamp_of(self._directory)
         if stamp != self._stamp:
             self._stamp = stamp
@@ -97,18 +106,18 @@ class _Following(ssl.SSLContext):
             try:
                 _fill(context, self._directory)
             except SettingsError as error:
-                log.warning("%s; until then what was loaded before is used", error)
+                log.warning("%s; until then the previous files stay in use", error)
             else:
                 self._newer = context
         return self._newer
 
     def wrap_socket(self, *arguments: Any, **options: Any) -> ssl.SSLSocket:
-        """As the standard library's, with the latest files."""
+        """Wrap a socket as the standard library does, using the latest files."""
         newer = self._latest()
         return newer.wrap_socket(*arguments, **options) if newer else super().wrap_socket(*arguments, **options)
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
-        """As `wrap_socket`; asyncio uses it."""
+        """Wrap memory buffers for asyncio, using the latest files."""
         newer = self._latest()
         return newer.wrap_bio(*arguments, **options) if newer else super().wrap_bio(*arguments, **options)
 
@@ -125,5 +134,5 @@ def _load(path: Path, load: Callable[[Path], object]) -> None:
     try:
         load(path)
     except OSError as error:  # ssl.SSLError too
-        reason = "does not fit its key, or is no PEM file" if isinstance(error, ssl.SSLError) else error.strerror
+        reason = "does not match its key, or is not a PEM file" if isinstance(error, ssl.SSLError) else error.strerror
         raise SettingsError(f"identity: {path} {reason}; {_HOW}") from None

@@ -1,10 +1,9 @@
-"""Writes a client certificate and the files that belong to it so that a loss of power leaves the old ones or the new.
+"""Write the files of an identity so that a power loss leaves either the old set or the new one.
 
-A file that is replaced alone is written beside, synced and renamed. A new key with its certificate is two files; they
-wait in the folder `next`, complete as soon as `next/certificate.pem` is there, and `adopt` moves them into place, the
-certificate last. Whoever reads a client certificate adopts first what waits there.
-
-**Delivery**: as above; `adopt` may be broken off and repeated. **Bounds**: the five files of a client certificate.
+A single file is written under a temporary name, synced and renamed. A new key and its certificate must change together,
+so they are staged in the subfolder `next`. That folder is complete once `next/certificate.pem` exists.
+`install_staged_identity` then moves the files into place, the certificate last. It can be interrupted and repeated, and
+every reader of an identity calls it first.
 """
 
 from __future__ import annotations
@@ -26,24 +25,27 @@ RENEWAL = "renewal.url"
 NEXT = "next"
 
 _ORDER = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
-"""Whom to trust comes before what only the new CA vouches for, and the certificate says that all is there."""
+"""The trusted CAs are installed before anything that needs a new CA. The certificate is last and marks completion."""
 
 
 def replace_file(
     path: Path, text: str, *, private: bool = False, check: Callable[[Path], object] | None = None
 ) -> bool:
-    """Make `path` hold `text`, durably and as one; False when it does already. `check` sees the file before it counts,
-    and raises when it is wrong. A key, and what is `private`, is for its owner only; that is the folder's, also when
-    root writes. OSError."""
+    """Atomically and durably write `text` to `path`. Return False if the file already has that content.
+
+    `check` is called with the temporary file before the rename, and raises if the file is invalid. The key and any
+    `private` file are readable only by their owner. If root writes a file, the folder's owner becomes its owner. Raise
+    OSError on failure.
+    """
     with suppress(FileNotFoundError, UnicodeDecodeError):
         if path.read_text("utf-8") == text:
             return False
-    beside = path.with_name(f".{path.name}.{os.getpid()}")
-    beside.unlink(missing_ok=True)
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
+    temporary.unlink(missing_ok=True)
     mode = 0o600 if private or path.name == KEY else 0o644
     try:
         with open(
-            os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, mode), "w", encoding="utf-8"
+            os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, mode), "w", encoding="utf-8"
         ) as file:
             if os.geteuid() == 0:
                 owner = path.parent.stat()
@@ -52,38 +54,38 @@ def replace_file(
             file.flush()
             os.fsync(file.fileno())
         if check is not None:
-            check(beside)
-        os.replace(beside, path)
+            check(temporary)
+        os.replace(temporary, path)
     except BaseException:
-        beside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
     sync_folder(path.parent)
     return True
 
 
 def make_next(directory: Path) -> Path:
-    """The folder for a new client certificate beside the present one."""
+    """Create and return the folder in which a new identity is staged."""
     make_folder(directory)
-    found = directory / NEXT
-    if not found.is_dir():
-        make_folder(found)
-        found.chmod(0o700)
+    staging = directory / NEXT
+    if not staging.is_dir():
+        make_folder(staging)
+        staging.chmod(0o700)
         if os.geteuid() == 0:
             owner = directory.stat()
-            os.chown(found, owner.st_uid, owner.st_gid)
-    return found
+            os.chown(staging, owner.st_uid, owner.st_gid)
+    return staging
 
 
 def adopt(directory: Path) -> bool:
-    """Bring into place what waits in `next`, when it is complete; whether there was something. OSError."""
-    waiting = directory / NEXT
-    if not (waiting / CERTIFICATE).exists():
+    """Move a completely staged identity into place, and return True if there was one. Raise OSError on failure."""
+    staging = directory / NEXT
+    if not (staging / CERTIFICATE).exists():
         return False
     for name in _ORDER:
         # Another process may be doing the same.
         with suppress(FileNotFoundError):
-            os.replace(waiting / name, directory / name)
+            os.replace(staging / name, directory / name)
             sync_folder(directory)
     with suppress(OSError):
-        waiting.rmdir()
+        staging.rmdir()
     return True

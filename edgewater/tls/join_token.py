@@ -1,11 +1,11 @@
-"""The line by which another machine joins: `HOST:PORT#TOKEN`, the broker and what proves both sides to each other.
+"""The join token `HOST:PORT#TOKEN`, with which a machine finds the broker and enrolls with the CA.
 
-    192.168.1.5:8883#AbC...    TOKEN: base64url of checksum (4 bytes), port of the CA (2), the first FINGERPRINT_BYTES
-                               of the SHA-256 of the CA's certificate, secret
+An example is `192.168.1.5:8883#AbC...`. HOST:PORT is the broker, and the CA runs on the same host. TOKEN is the
+base64url of a checksum (4 bytes), the CA's port (2 bytes), the first FINGERPRINT_BYTES of the SHA-256 of the CA's
+certificate, and the secret. The fingerprint authenticates the CA, and the secret authenticates the machine. Several
+machines can use one join token, each under its own name.
 
-The CA is on the broker's machine. One line is good for several machines, each of which says its own name.
-
-**Bounds**: a line has at most CHARACTERS_MAX.
+Limits: a join token has at most CHARACTERS_MAX characters.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from .enrollment_messages import SECRET_BYTES, Token, host_and_port
 __all__ = ["FINGERPRINT_BYTES", "Joining"]
 
 FINGERPRINT_BYTES = 16
-"""Enough that nobody finds another certificate with the same ones."""
+"""Long enough that finding another certificate with the same prefix is infeasible."""
 CHARACTERS_MAX = 400
 _CHECKSUM_BYTES = 4
 _PORT_BYTES = 2
@@ -31,36 +31,36 @@ _PORT_BYTES = 2
 
 @dataclass(frozen=True, slots=True)
 class Joining:
-    """`broker` is where rows are sent, `token` what the CA beside it takes; the text of both is a secret."""
+    """The broker to send rows to, and the enrollment token for the CA on its host. The text form is a secret."""
 
     broker: MqttAddress
     token: Token
 
     def text(self) -> str:
-        """As a person copies it."""
+        """Return the join token in the form that users copy."""
         port = host_and_port(self.token.url)[1]
         body = port.to_bytes(_PORT_BYTES, "big") + self.token.fingerprint[:FINGERPRINT_BYTES] + self.token.secret
-        coded = base64.urlsafe_b64encode(_checksum(body) + body).rstrip(b"=").decode()
-        return f"{self.broker.place}#{coded}"
+        encoded = base64.urlsafe_b64encode(_checksum(body) + body).rstrip(b"=").decode()
+        return f"{self.broker.place}#{encoded}"
 
     @classmethod
     def read(cls, text: str) -> Joining:
-        """What `text` says; DecodeError, which does not show it, when a part of it is missing."""
-        wrong = (
+        """Parse a join token. Raise DecodeError, without revealing the text, if it is incomplete or invalid."""
+        message = (
             "--join needs all of HOST:PORT#TOKEN, as `edgewater up --host 0.0.0.0` printed it; `edgewater enroll` on "
             "that machine prints another"
         )
-        place, _, coded = "".join(text.split())[:CHARACTERS_MAX].rpartition("#")
+        address, _, encoded = "".join(text.split())[:CHARACTERS_MAX].rpartition("#")
         try:
-            data = base64.b64decode(coded + "=" * (-len(coded) % 4), altchars=b"-_", validate=True)
-            broker = parse_mqtt_url(f"mqtts://{place}")
+            data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
+            broker = parse_mqtt_url(f"mqtts://{address}")
         except (ValueError, SettingsError):
-            raise DecodeError(wrong) from None
+            raise DecodeError(message) from None
         body = data[_CHECKSUM_BYTES:]
         port, rest = int.from_bytes(body[:_PORT_BYTES], "big"), body[_PORT_BYTES:]
-        whole = len(rest) == FINGERPRINT_BYTES + SECRET_BYTES and data[:_CHECKSUM_BYTES] == _checksum(body) and port
-        if not whole or broker.user is not None:
-            raise DecodeError(wrong)
+        is_intact = len(rest) == FINGERPRINT_BYTES + SECRET_BYTES and data[:_CHECKSUM_BYTES] == _checksum(body) and port
+        if not is_intact or broker.user is not None:
+            raise DecodeError(message)
         url = f"https://{host_port(broker.host, port)}"
         return cls(broker, Token(url, rest[:FINGERPRINT_BYTES], rest[FINGERPRINT_BYTES:]))
 

@@ -1,10 +1,8 @@
-"""The TLS context by which bridge, mapping, worker and commands reach MQTT brokers and the log.
+"""The TLS client context with which bridges, mappings, workers and commands connect to MQTT brokers and the log.
 
-Certificates end, and processes go on for longer: the context takes a renewed certificate from the folder with the next
-connection, in whatever library it was given to.
-
-**Bounds**: files are read again when they have changed; a pair that does not fit, as in the middle of being written,
-leaves what was there.
+Processes outlive their certificates, so the context loads a renewed certificate from the identity folder at the next
+connection, whichever library holds the context. If the key and the certificate do not match, as happens while they are
+being replaced, the previous ones stay in use.
 """
 
 from __future__ import annotations
@@ -21,12 +19,15 @@ from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, clien
 __all__ = ["checked_name", "common_name", "context_of", "state_of"]
 
 _LAST: dict[str, ssl.SSLContext] = {}
-"""By folder; a process has one."""
+"""The last good context of each identity folder. A process normally has only one."""
 
 
 def context_of(identity: str) -> ssl.SSLContext | None:
-    """To connect as the folder `identity` says; None where it is empty. SettingsError names a wrong file, at first;
-    later it may be one that is just being renewed, and the last good context goes on."""
+    """Return a client context for the folder `identity`, or None if `identity` is an empty string.
+
+    An invalid file raises SettingsError until a context has been loaded once. After that the file may be in the middle
+    of a renewal, so the last good context is returned instead.
+    """
     if not identity:
         return None
     try:
@@ -38,36 +39,39 @@ def context_of(identity: str) -> ssl.SSLContext | None:
 
 
 def _renewed(directory: Path) -> ssl.SSLContext:
-    seen = state_of(directory)
+    loaded_versions = state_of(directory)
     context = client_context(directory)
     wrap_socket, wrap_bio = context.wrap_socket, context.wrap_bio
 
     def refresh() -> None:
-        nonlocal seen
+        nonlocal loaded_versions
         with contextlib.suppress(OSError, SettingsError):
-            if (now := state_of(directory)) != seen:
-                client_context(directory)  # whether the files fit; a context that took half of them would be broken
+            if (versions := state_of(directory)) != loaded_versions:
+                client_context(directory)  # Validate the files first, because a half-updated context would be broken.
                 context.load_cert_chain(directory / CERTIFICATE, directory / KEY)
                 context.load_verify_locations(cafile=directory / AUTHORITIES)
-                seen = now
+                loaded_versions = versions
 
-    def socket_wrapped(*arguments: Any, **options: Any) -> ssl.SSLSocket:
+    def refresh_and_wrap_socket(*arguments: Any, **options: Any) -> ssl.SSLSocket:
         refresh()
         return wrap_socket(*arguments, **options)
 
-    def bio_wrapped(*arguments: Any, **options: Any) -> ssl.SSLObject:
+    def refresh_and_wrap_bio(*arguments: Any, **options: Any) -> ssl.SSLObject:
         refresh()
         return wrap_bio(*arguments, **options)
 
-    # On the object: a context of a class of ours would have to be made by the contract.
-    context.wrap_socket = socket_wrapped  # type: ignore[method-assign]
-    context.wrap_bio = bio_wrapped  # type: ignore[method-assign]
+    # Patch the instance instead of subclassing, because `client_context` creates the context.
+    context.wrap_socket = refresh_and_wrap_socket  # type: ignore[method-assign]
+    context.wrap_bio = refresh_and_wrap_bio  # type: ignore[method-assign]
     return context
 
 
 def checked_name(identity: str, host: str) -> str:
-    """The common name of a server's certificate, after a handshake of the identity with itself: SettingsError says why
-    nobody would connect to it at `host`."""
+    """Perform an in-memory handshake of the identity with itself, and return its certificate's common name.
+
+    Raises:
+        SettingsError: Clients would reject this identity as a server at `host`. The message says why.
+    """
     directory = Path(identity).expanduser()
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     server = server_context(directory).wrap_bio(to_server, to_client, server_side=True)
@@ -86,19 +90,19 @@ def checked_name(identity: str, host: str) -> str:
 
 
 def common_name(certificate: Any) -> str:
-    """The subject's common name, of what `getpeercert` gives."""
+    """Return the subject's common name from the result of `getpeercert()`."""
     pairs = [pair for part in (certificate or {}).get("subject", ()) for pair in part]
     return next((str(value) for key, value in pairs if key == "commonName"), "")
 
 
 def state_of(directory: Path) -> list[tuple[int, int] | None]:
-    """What changes when a file of an identity is replaced."""
-    found: list[tuple[int, int] | None] = []
+    """Return a value that changes whenever one of the identity's files is replaced."""
+    versions: list[tuple[int, int] | None] = []
     for name in (KEY, CERTIFICATE, AUTHORITIES, REVOKED):
         try:
             state = (directory / name).stat()
         except OSError:
-            found.append(None)
+            versions.append(None)
         else:
-            found.append((state.st_mtime_ns, state.st_ino))
-    return found
+            versions.append((state.st_mtime_ns, state.st_ino))
+    return versions

@@ -1,7 +1,4 @@
-"""A TLS connection over a socket, closed when it cannot be made (MQTT libraries leave it open).
-
-**Delivery**: nothing is sent but the handshake. **Bounds**: each step of the handshake waits `timeout_s`.
-"""
+"""Start TLS on a socket and close the socket if that fails, which MQTT libraries neglect to do."""
 
 from __future__ import annotations
 
@@ -12,7 +9,10 @@ __all__ = ["secured"]
 
 
 def secured(plain: socket.socket, context: ssl.SSLContext, host: str, timeout_s: float) -> ssl.SSLSocket:
-    """`plain` with TLS to `host`, whose certificate is checked; after OSError or ValueError it is closed."""
+    """Perform a TLS handshake with `host` over `plain`, verifying its certificate, and return the TLS socket.
+
+    Each step of the handshake waits up to `timeout_s`. If OSError or ValueError is raised, the socket has been closed.
+    """
     try:
         secure = context.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False)
     except (OSError, ValueError):

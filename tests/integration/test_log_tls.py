@@ -68,7 +68,7 @@ def test_who_is_refused_is_told_why(ca: Authority, own: dict[str, str], log: Emb
     assert "it does not know our certificate's authority" in refusal(servers, str(other))
     assert "set identity to that of a service" in refusal(servers, own["pump"])
     stranger = ca.identity(tmp_path / "stranger", "service:worker", trusts=Authority("another"))
-    assert "its certificate is of an authority that we do not know" in refusal(servers, str(stranger))
+    assert "its certificate was issued by an unknown CA" in refusal(servers, str(stranger))
     # It tries again and again, and the log names five refusals of a kind a minute.
     assert "requires TLS; set identity" in refusal(servers, "")
     words = log.process.tail()

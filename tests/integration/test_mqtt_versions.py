@@ -217,7 +217,7 @@ def test_tls_and_client_certificates(tmp_path: Path, version: str, monkeypatch: 
     with Mosquitto(tmp_path / "tls", **tls) as broker:
         with bridge(broker.url, version, ["x"]) as (ours, _):
             run_until(ours, lambda: "certificate" in ours._told, "the refusal")
-            assert "its certificate is of an authority that we do not know" in ours._told
+            assert "its certificate was issued by an unknown CA" in ours._told
         monkeypatch.setenv("SSL_CERT_FILE", str(files["ca"]))
         with bridge(broker.url, version, ["x"]) as (ours, _), closing(Agent(broker.url, version)) as agent:
             run_until(ours, lambda: ours.connected, "TLS")

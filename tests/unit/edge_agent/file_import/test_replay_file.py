@@ -178,7 +178,7 @@ def test_what_is_no_file(tmp_path: Path) -> None:
     cases = {
         "-": "standard input",
         ".": "directory",
-        "pipe.csv": "no regular file",
+        "pipe.csv": "not a regular file",
         "dta.csv": "data.csv",
         "a\0b": "read",
     }

@@ -232,7 +232,9 @@ def test_a_workbook_beyond_its_limit_is_refused(tmp_path, monkeypatch):
     with zipfile.ZipFile(tmp_path / "x.xlsx", "w", zipfile.ZIP_DEFLATED) as archive:
         archive.writestr("xl/worksheets/sheet1.xml", " " * 3_000_000)
     monkeypatch.setattr(row_readers, "WORKBOOK_BYTES_MAX", 2 * limits.MIB)
-    with pytest.raises(StopError, match=r"3 MiB of cells; of a spreadsheet 2 are read at most: save its sheets as CSV"):
+    with pytest.raises(
+        StopError, match=r"3 MiB of cells; the limit for a spreadsheet is 2 MiB: save its sheets as CSV"
+    ):
         plan_of(tmp_path / "x.xlsx")
 
 

@@ -17,7 +17,7 @@ from tests.kit.wait import DEADLINE_S
 RECORD = """
 import logging, sys
 logging.basicConfig()
-from edgewater import tracing
+from edgewater.system import tracing
 {before}
 tracing.record("agent", "accept", tracing.begin(), ("cellar", 1, 2))
 print(tracing.ON, any(name.startswith("opentelemetry.") for name in sys.modules))

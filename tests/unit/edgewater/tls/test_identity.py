@@ -25,7 +25,7 @@ def test_a_missing_file_is_named(context: object, tmp_path: Path) -> None:
 def test_a_file_that_is_no_certificate_is_named(tmp_path: Path) -> None:
     """So is one that holds something else."""
     (tmp_path / "authorities.pem").write_text("hello")
-    with pytest.raises(SettingsError, match=r"authorities\.pem .*no PEM file"):
+    with pytest.raises(SettingsError, match=r"authorities\.pem .*not a PEM file"):
         client_context(tmp_path)
 
 

@@ -102,7 +102,7 @@ def test_a_renewed_certificate_is_shown_with_the_next_connection(ca: Authority, 
         (
             lambda ca, folder: Authority().identity(folder, "service:log", trusts=ca),
             "127.0.0.1",
-            "its certificate is of an authority that we do not know",
+            "its certificate was issued by an unknown CA",
         ),
     ],
     ids=["expired", "another address", "another name", "another authority"],

@@ -184,7 +184,7 @@ def test_a_device_is_refused(ca: Authority, gate: Gate, tmp_path: Path, caplog: 
     ("who", "told", "said"),
     [
         ("expired", "CERTIFICATE_EXPIRED", "its certificate has expired; issue a new one"),
-        ("stranger", "UNKNOWN_CA", "its certificate is of an authority that we do not know"),
+        ("stranger", "UNKNOWN_CA", "its certificate was issued by an unknown CA"),
         ("nobody", "CERTIFICATE_REQUIRED", "it showed no certificate; give it an identity"),
         ("revoked", "CERTIFICATE_REVOKED", "its certificate was revoked"),
     ],
