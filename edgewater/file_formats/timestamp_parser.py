@@ -145,7 +145,7 @@ class Times:
     # Timestamps as text
 
     def read(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None = None) -> list[int | None]:
-        """Return each row's timestamp, or None if it is invalid (see `explain_invalid`). `keys` are the rows' devices."""
+        """Return each row's timestamp, or None if it is invalid. `keys` has the device of each row."""
         if self._plan.unit:
             local = [self._number(cell) for cell in columns[0]] if self._plan.unit else []
             if self._plan.unit not in LOCAL_UNITS or self._plan.counted:

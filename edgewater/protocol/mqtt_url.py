@@ -70,8 +70,8 @@ def parse_mqtt_url(url: str) -> MqttAddress:
     if re.search("[#/?]", credentials):
         safe_url = quoted(redacted(f"{scheme}://***@{host_part}"))
         raise SettingsError(
-            f"the user or password in MQTT URL {safe_url} has an unencoded #, / or ?; write %23 for #, %2F for / and %3F "
-            "for ?"
+            f"the user or password in MQTT URL {safe_url} has an unencoded #, / or ?; "
+            "write %23 for #, %2F for / and %3F for ?"
         )
     message = f"MQTT URL {quoted(redacted(url))} is not mqtt://host:port or mqtts://host:port"
     try:

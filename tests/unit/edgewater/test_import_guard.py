@@ -53,9 +53,9 @@ def test_files_with_our_names_are_in_nobodys_way(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("package", "first_use", "submodule"),
     [
-        ("lake", "edgewater.open", "register"),
+        ("lake", "edgewater.open", "devices"),
         ("edge_agent", "edgewater.every", "spool_file"),
-        ("stream_jobs", "edgewater.Job", "log"),
+        ("stream_jobs", "edgewater.Job", "log_address"),
     ],
 )
 def test_unused_file_with_our_name_breaks_neither_submodule_imports_nor_hasattr(
