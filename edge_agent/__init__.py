@@ -1,6 +1,6 @@
-"""What runs on a device: functions, spool and uplink.
+"""The device side of Edgewater: user functions, the on-disk spool and the MQTT uplink.
 
-For authors of functions:
+A minimal function file looks like this:
 
     from edge_agent import every
 
@@ -8,10 +8,11 @@ For authors of functions:
     def room():
         return {"temperature_c": 21.5, "humidity_percent": 40}
 
-For their tests: `FunctionKit`. docs/functions.md tells it all.
+Use `FunctionKit` to test such a file. docs/functions.md is the full guide.
 
-**Delivery**: rows are promised once the agent's spool has accepted them, see `edge_agent/spool/spool.py`.
-**Bounds**: importing this package loads nothing but the standard library; `edgewater/limits.py` has the numbers.
+Guarantees: rows are durable once the agent's spool has accepted them (see `edge_agent/spool/spool.py`).
+
+Importing this package loads only the standard library. The size limits are in `edgewater/limits.py`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ __all__ = ["FunctionKit", "Message", "Readings", "every", "on_stream", "on_topic
 
 
 def __getattr__(name: str) -> Any:
-    """The public names, loaded at first use: most processes of the agent need none of them."""
+    """Import the public names lazily, because most of the agent's processes do not need them."""
     if name not in __all__:
         from edgewater.import_guard import no_attribute
 

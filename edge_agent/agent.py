@@ -1,19 +1,20 @@
-"""The agent: functions in processes of their own, one thread that sends, one that talks MQTT, and this main thread.
+"""The agent's main loop, which connects the function processes, the spool and the MQTT uplink.
+
+Each function runs in its own process. Rows flow through three threads:
 
     function processes -> main thread (supervisor) -> sender thread (spool, uplink) -> network thread (paho) -> broker
 
-and back, for functions on_topic: network thread -> mailboxes -> main thread -> function processes.
+Messages for `on_topic` functions flow the other way: network thread -> mailboxes -> main thread -> function processes.
 
-On SIGTERM or SIGINT the functions send what they have (STOP_PATIENCE_S); with `drain_timeout_s` the sender then goes on
-until everything accepted is durable in the log, or the time is over. A second signal ends the waiting. On SIGUSR1
-the files that have changed are loaded again, and the functions of the others go on.
+On SIGTERM or SIGINT, the functions get STOP_TIMEOUT_S to send their buffered rows. If `drain_timeout_s` is set, the
+sender then continues until every accepted batch is durable in the message log or the timeout expires. A second signal
+ends the drain. On SIGUSR1, changed function files are reloaded while the functions of other files keep running.
 
-A function file is looked at before anything starts; when none of the sources can be loaded the agent ends, since a
-person has to act; when some can, those go on, and the others are tried again.
+The syntax of each function file is checked before anything starts. If no source can be loaded, the agent exits, because
+the user must fix it. If some sources load, they run and the others are retried.
 
-**Delivery**: see `edge_agent/spool/spool.py` and `edge_agent/uplink/send_window.py`; messages for functions at
-most once,
-see `supervisor.py`. Killed at any moment, the agent goes on with the spool as it finds it.
+Guarantees: see `edge_agent/spool/spool.py` and `edge_agent/uplink/send_window.py`. Messages are delivered to functions
+at most once (see `edge_agent/functions/supervisor.py`). The agent can be killed at any time and resumes from its spool.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.system.clock import SystemClock
 from edgewater.system.last_good_files import locate
 from edgewater.system.status_file import StatusFile
+from edgewater.text.plurals import count_of
 from edgewater.tls.identity import client_context
 
 from .clock.correction import keeper_for
@@ -58,14 +60,20 @@ from .uplink.sender import Sender
 __all__ = ["Agent"]
 
 BUILTINS = ("host",)
-EXIT_OK, EXIT_FAILED, EXIT_NOT_DRAINED = 0, 1, 3
+EXIT_OK = 0
+EXIT_FAILED = 1
+EXIT_NOT_DRAINED = 3
 _STATUS_INTERVAL_S = 0.5
 
 log = logging.getLogger("edgewater.agent")
 
 
 def sources_of(files: Sequence[str], builtins: str) -> list[Source]:
-    """What to run: files in order, then built-in functions; `host` when nothing is named. SettingsError otherwise."""
+    """Return the sources to run: the files in order, then the built-in functions. The default is `host`.
+
+    Raise SettingsError for an unknown built-in function, and StopError for a file that is unreadable or does not
+    compile.
+    """
     names = [name.strip() for name in builtins.split(",") if name.strip()]
     for name in names:
         if name not in BUILTINS:
@@ -82,10 +90,10 @@ def _content(source: Source) -> int:
 
 
 class Agent:
-    """One agent; `run` in the main thread until a signal."""
+    """The agent of one device. Call `run()` in the main thread."""
 
     def __init__(self, settings: AgentSettings, files: Sequence[str]) -> None:
-        """Check everything and open the spool. StopError says what a person has to do."""
+        """Validate the settings and open the spool. Raise StopError if the user must fix something."""
         self._settings = settings
         self._priorities: Mapping[str, int] = checked(settings)
         self.device = device_of(settings)
@@ -93,10 +101,10 @@ class Agent:
         self._clock = SystemClock()
         self._connect = Connector(settings, self.device)
         sources = sources_of(files, settings.functions)
-        generator = random.SystemRandom()
-        self._identity = IdentityUpkeep(Path(settings.identity), self._clock, generator) if settings.identity else None
+        rng = random.SystemRandom()
+        self._identity = IdentityUpkeep(Path(settings.identity), self._clock, rng) if settings.identity else None
         endpoints = parse_mqtt_endpoints(settings.mqtt, "mqtt")
-        reconnect = Reconnect(endpoints, settings.balancing, generator, settings.broker_return_s)
+        reconnect = Reconnect(endpoints, settings.balancing, rng, settings.broker_return_s)
         spool_settings = SpoolSettings(
             settings.spool_bytes_max, settings.spool_policy, settings.compress, settings.ledger
         )
@@ -105,7 +113,7 @@ class Agent:
         )
         uplink = Uplink(
             UplinkSettings(settings.unacked_bytes_max, settings.stall_s),
-            generator,
+            rng,
             lambda: secrets.token_bytes(acknowledgements.NONCE_BYTES),
         )
         self._warm = WarmParent()
@@ -143,7 +151,7 @@ class Agent:
         self._signals = 0
 
     def _submit(self, token: Token, function: str, version: bytes, batch: Batch) -> None:
-        new = NewBatch(
+        new_batch = NewBatch(
             batch.stream,
             batch.rows,
             batch.body,
@@ -152,12 +160,12 @@ class Agent:
             self._priorities.get(batch.stream, PRIORITY_DEFAULT),
             batch.trace,
         )
-        self.sender.submit(Submitted(token, new))
+        self.sender.submit(Submitted(token, new_batch))
 
     # -- running -----------------------------------------------------------------------------------------------
 
     def run(self) -> int:
-        """Until a signal; the exit status."""
+        """Run until a signal arrives, and return the exit status."""
         self._take_signals()
         self.sender.start()
         log.info("agent %s runs, spool in %s", self.device, self._settings.dir)
@@ -179,23 +187,23 @@ class Agent:
                 raise _as_stop(self.sender.failure)
 
     def _take_signals(self) -> None:
-        def took(_number: int, _frame: FrameType | None) -> None:
+        def count_stop_signal(_number: int, _frame: FrameType | None) -> None:
             self._signals += 1
 
         signal.set_wakeup_fd(self._supervisor.wake_descriptor, warn_on_full_buffer=False)
-        signal.signal(signal.SIGTERM, took)
-        signal.signal(signal.SIGINT, took)
+        signal.signal(signal.SIGTERM, count_stop_signal)
+        signal.signal(signal.SIGINT, count_stop_signal)
         signal.signal(signal.SIGUSR1, lambda *_: setattr(self, "_renew", True))
 
     def _renew_changed(self) -> None:
         self._renew = False
-        for source, before in self._files.items():
+        for source, previous_hash in self._files.items():
             try:
                 check_syntax(Path(source.path))
                 self._files[source] = _content(source)
             except (EdgewaterError, OSError) as error:
-                log.warning("%s; the version before goes on", error)
-            if self._files[source] != before:
+                log.warning("%s; the previous version keeps running", error)
+            if self._files[source] != previous_hash:
                 self._supervisor.renew(source)
 
     def _poll_while(self, condition: Callable[[], bool], state: str) -> None:
@@ -219,15 +227,19 @@ class Agent:
                 self._notify(now_s)
 
     def _notify(self, now_s: float) -> None:
-        """Tell systemd. The sender turns once a second at least, unless the disk or a lock holds it."""
+        """Report readiness, liveness and status to systemd.
+
+        The sender's loop runs at least once a second unless it is blocked on the disk or a lock, so its progress feeds
+        the watchdog.
+        """
         if self._supervisor.settled:
             self._notifier.ready()
         if self.sender.turns != self._turns:
             self._turns = self.sender.turns
             self._notifier.alive(now_s)
         sender = self.sender.status
-        reach = "a bridge answers" if sender.session_answered else "no bridge has answered yet"
-        text = f"connected to {sender.connected_url}, {reach}" if sender.connected_url else "not connected"
+        bridge_state = "a bridge answers" if sender.session_answered else "no bridge has answered yet"
+        text = f"connected to {sender.connected_url}, {bridge_state}" if sender.connected_url else "not connected"
         problem = sender.last_error or self._supervisor.problem
         self._notifier.status(f"{self.device}: {text}" + (f"; {problem}" if problem else ""), now_s)
 
@@ -243,21 +255,25 @@ class Agent:
             log.info("drained: everything accepted is durable in the log")
             return EXIT_OK
         log.warning(
-            "not drained: %d batches wait in the spool %s for the next start", self._spool.batches, self._settings.dir
+            "not drained: %s left in the spool %s for the next start",
+            count_of(self._spool.batches, "batch", "batches"),
+            self._settings.dir,
         )
         return EXIT_NOT_DRAINED
 
     # -- status ------------------------------------------------------------------------------------------------
 
     def _write_status(self, state: str) -> None:
-        certificate = "" if self._identity is None else self._identity.problem
-        self.sender.reporting.other_problem = certificate or self._supervisor.problem
+        certificate_problem = "" if self._identity is None else self._identity.problem
+        self.sender.reporting.other_problem = certificate_problem or self._supervisor.problem
         self._status.write(**self.status_fields(state))
 
     def status_fields(self, state: str) -> dict[str, Any]:
-        """What the status file says; counters since the process began, but for what the spool holds."""
-        counts, sender, uplink = self._spool.counts, self.sender.status, self.sender.uplink
-        keeper = self.sender.clock_keeper
+        """Return the fields of the status file. Counters start with the process, except for the spool's contents."""
+        counts = self._spool.counts
+        sender = self.sender.status
+        uplink = self.sender.uplink
+        clock_corrector = self.sender.clock_keeper
         return {
             "state": state,
             "device": self.device,
@@ -278,7 +294,7 @@ class Agent:
             "spool_bytes": self._spool.bytes,
             "spool_bytes_max": self._settings.spool_bytes_max,
             "unacked_bytes": uplink.unacked_bytes,
-            "clock": "not set" if keeper is not None and keeper.problem else "set",
+            "clock": "not set" if clock_corrector is not None and clock_corrector.problem else "set",
             "connected": sender.connected_url,
             "bridge_answered": sender.session_answered,
             "connections": sender.connections,
@@ -301,14 +317,17 @@ class Agent:
 
 
 class Connector:
-    """Makes the agent's connections: one client id for each identity, one TLS context, loaded when a URL needs it."""
+    """Creates the agent's MQTT connections.
+
+    The connections share one client id per certificate and one TLS context, which is loaded only if a URL needs it.
+    """
 
     def __init__(self, settings: AgentSettings, device: str) -> None:
         self._device = device
         self.come_anew()
         self._settings = settings
         self.take: Take = no_function
-        """Gets the messages for functions."""
+        """The callback that receives messages for functions."""
         self._topic = topics.ack_topic(device)
         self._tls: ssl.SSLContext | None = None
         urls = [endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
@@ -316,8 +335,8 @@ class Connector:
             self._tls = client_context(Path(settings.identity)) if settings.identity else ssl.create_default_context()
 
     def come_anew(self) -> None:
-        """The next connection is another client to the broker, which then has room for both."""
-        # Random, so that a device and its clone, whose spools do no harm to each other, do not throw each other out.
+        """Choose a new client id, so that the broker lets the next connection coexist with the current one."""
+        # The id is random so that a device and its clone, whose spools do not conflict, do not disconnect each other.
         self._client_id = f"edgewater-{self._device}-{secrets.token_hex(4)}"
 
     def __call__(self, url: str, deliver: Callable[[Event], None]) -> Connection:
@@ -334,6 +353,8 @@ class Connector:
 
 
 def _as_stop(failure: BaseException) -> BaseException:
-    """What the process ends with: status 1 where a person has to act, 70 for a fault of Edgewater
-    (`edgewater/cli/error_messages.py`)."""
+    """Return the exception with which the process exits.
+
+    The exit status is 1 if the user must fix something and 70 for a bug (see `edgewater/cli/error_messages.py`).
+    """
     return StopError(str(failure)) if isinstance(failure, EdgewaterError) else failure

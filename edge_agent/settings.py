@@ -1,6 +1,6 @@
-"""The agent's settings, section `agent`, declared once (see `edgewater/settings/loading.py`).
+"""The settings of the `[agent]` section (see `edgewater/settings/loading.py` for how they are loaded).
 
-**Bounds**: each number has its own below; relations between them are checked by `checked`.
+Each number declares its own range. `validate_agent_settings` checks the constraints between settings.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ PRIORITY_DEFAULT = 1
 
 @dataclass(frozen=True, kw_only=True)
 class AgentSettings:
-    """One agent on one device."""
+    """The settings of one agent on one device."""
 
-    device: str = setting("", help="name of this device; empty: the identity's, or the host's name")
+    device: str = setting("", help="name of this device; defaults to the name in its certificate, or else the hostname")
     mqtt: str = setting(
         MQTT_URL_DEFAULT,
         help="brokers, mqtt://[user:password@]host:port[;weight=N], separated by commas",
@@ -39,109 +39,121 @@ class AgentSettings:
     )
     join: str = setting(
         "",
-        help="HOST:PORT#TOKEN as `edgewater up --host 0.0.0.0` prints it, instead of mqtt and identity",
+        help="HOST:PORT#TOKEN as printed by `edgewater up --host 0.0.0.0`; replaces mqtt and identity",
     )
     identity: str = setting(
         "",
-        help="folder with this device's key and certificate for mqtts, made by `edgewater agent enroll`; empty: none",
+        help="folder with this device's key and certificate for mqtts, from `edgewater agent enroll`; empty: none",
     )
     balancing: str = setting("round-robin", help="how to choose among several brokers", choices=STRATEGIES)
     broker_return_s: float = setting(
         120.0,
-        help="go back to a broker that failed within so long after it works again; 0: stay where it is",
+        help="fail back to a broker within this time after it recovers; 0: never fail back",
         minimum=0,
         maximum=86_400,
     )
     mqtt_version: str = setting("3.1.1", help="MQTT protocol version", choices=("3.1.1", "5"))
-    dir: Path = setting(Path("edgewater-agent"), help="folder of the spool, one for each agent")
+    dir: Path = setting(Path("edgewater-agent"), help="folder of the spool; each agent needs its own")
     run_dir: str = setting("", help="folder for the status file; empty: none is written")
     functions: str = setting("", help="built-in functions to run, separated by commas (host); without files: host")
     spool_bytes_max: int = setting(
-        256 * limits.MIB, help="what the spool may hold", minimum=8 * limits.MIB, maximum=1 << 50
+        256 * limits.MIB, help="maximum size of the spool", minimum=8 * limits.MIB, maximum=1 << 50
     )
     spool_policy: str = setting(
-        "reject", help="what to do when the spool is full; reject lets functions wait", choices=POLICIES
+        "reject", help="what to do when the spool is full; reject makes functions wait", choices=POLICIES
     )
     stream_priorities: str = setting(
         "", help=f"stream=0 (most important) to {PRIORITIES - 1}, separated by commas; others have {PRIORITY_DEFAULT}"
     )
-    compress: bool = setting(True, help="compress batches (zlib), about half the bytes for 0.15 ms a batch of 1000")
-    ledger: bool = setting(False, help="keep a copy of every accepted batch for checkers; grows without bound")
+    compress: bool = setting(
+        True, help="compress batches with zlib; about halves their size and costs 0.15 ms per 1000 rows"
+    )
+    ledger: bool = setting(False, help="keep a copy of every accepted batch for verification; grows without bound")
     clock_wait_s: float = setting(
         60.0,
-        help="rows of a device whose clock is not set wait so long for that once a bridge answers, then go out "
-        "marked; 0: take the clock as it is",
+        help="if the device's clock is not set, hold rows back this long after a bridge responds, then send them "
+        "flagged; 0: always trust the clock",
         minimum=0,
         maximum=86_400,
     )
     unacked_bytes_max: int = setting(
         limits.UNACKED_BYTES_MAX_DEFAULT,
-        help="bytes under way and not yet acknowledged",
+        help="maximum bytes in flight (sent but not yet acknowledged)",
         minimum=2 * limits.BATCH_BYTES_MAX,
         maximum=1 << 30,
     )
-    stall_s: float = setting(2.0, help="ask the bridge after so long without progress", minimum=0.1, maximum=60)
-    flush_interval_s: float = setting(0.2, help="a batch waits at most so long for more rows", minimum=0, maximum=60)
+    stall_s: float = setting(2.0, help="query the bridge after this long without progress", minimum=0.1, maximum=60)
+    flush_interval_s: float = setting(0.2, help="maximum time that a batch waits for more rows", minimum=0, maximum=60)
     spool_commit_interval_s: float = setting(
         1.0,
-        help="write to the spool's disk at most so often, unless a function would have to wait; what waits for it is "
-        "not accepted yet (flash: 10 s)",
+        help="minimum time between writes to the spool's disk, unless a function would have to wait; rows are not "
+        "durable until they are written (use 10 s on flash storage)",
         minimum=0,
         maximum=60,
     )
-    batch_rows: int = setting(1000, help="a batch of single rows has at most so many", minimum=1, maximum=16_384)
+    batch_rows: int = setting(
+        1000, help="maximum rows in a batch, except for readings() arrays", minimum=1, maximum=16_384
+    )
     http_host: str = setting("127.0.0.1", help="address at which WSGI functions are served; there is no authentication")
     http_port: int = setting(
         8080,
-        help="port of the first WSGI function, the next ones have the following; 0: any free",
+        help="port of the first WSGI function, further ones use the next ports; 0: any free port",
         minimum=0,
         maximum=65_535,
     )
     http_body_bytes_max: int = setting(
-        limits.MIB, help="a request's body to a WSGI function has at most so many", minimum=0, maximum=64 * limits.MIB
+        limits.MIB, help="maximum size of a request body for a WSGI function", minimum=0, maximum=64 * limits.MIB
     )
     http_connections_max: int = setting(
-        100, help="connections at once to a WSGI function; further ones wait", minimum=1, maximum=10_000
+        100, help="maximum concurrent connections to a WSGI function; further ones wait", minimum=1, maximum=10_000
     )
     calls: str = setting(
         "auto",
-        help="whether a gateway may call functions and read the log; auto: where each broker is on this "
-        "machine or reached with identity",
+        help="whether a gateway may call functions and read the agent's log; auto: only if every broker is on this "
+        "machine or is reached with a client certificate",
         choices=("auto", "on", "off"),
     )
-    weight: float = setting(1.0, help="this device's share of calls, for weighted and hash", minimum=0, maximum=1000)
+    weight: float = setting(
+        1.0, help="this device's share of calls under the weighted and hash strategies", minimum=0, maximum=1000
+    )
     drain_timeout_s: float = setting(
-        0.0, help="on SIGTERM: keep sending for so long; exit status 3 when batches remain", minimum=0, maximum=86_400
+        0.0,
+        help="after SIGTERM, keep sending for this long; the exit status is 3 if batches remain",
+        minimum=0,
+        maximum=86_400,
     )
 
 
 def takes_calls(settings: AgentSettings) -> bool:
-    """Not unasked through a broker at which anybody might speak as a gateway."""
-    brokers = [parse_mqtt_url(one.url) for one in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
+    """Return True if the agent accepts gateway calls.
+
+    With `calls = "auto"`, calls are rejected if any broker might let a stranger pose as a gateway.
+    """
+    brokers = [parse_mqtt_url(endpoint.url) for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
     trusted = all(is_loopback(broker.host) or (broker.tls and settings.identity) for broker in brokers)
     return trusted if settings.calls == "auto" else settings.calls == "on"
 
 
 def default_device() -> str:
-    """The name of this host's device, where none is set."""
+    """Return the device name that is derived from the hostname."""
     return device_name(socket.gethostname())
 
 
 def device_of(settings: AgentSettings) -> str:
-    """The device's name; SettingsError when its certificate has another one."""
+    """Return the device's name. Raise SettingsError if the `device` setting contradicts the certificate."""
     if not settings.identity:
         return settings.device or default_device()
     name = holder_of(Path(settings.identity)).name
     if settings.device and settings.device != name:
         raise SettingsError(
-            f"device is {quoted(settings.device)}, and the identity in {settings.identity} is that of {quoted(name)}; "
+            f"device is {quoted(settings.device)}, but the certificate in {settings.identity} is for {quoted(name)}; "
             "leave device empty, or enroll under its name"
         )
     return name
 
 
 def parse_priorities(text: str) -> dict[str, int]:
-    """`alarms=0,readings=2` as a mapping; SettingsError names what is wrong."""
+    """Parse a string such as `alarms=0,readings=2` into priorities by stream. Raise SettingsError if it is invalid."""
     priorities = {}
     for part in filter(None, (piece.strip() for piece in text.split(","))):
         stream, _, number = part.partition("=")
@@ -155,11 +167,14 @@ def parse_priorities(text: str) -> dict[str, int]:
 
 
 def checked(settings: AgentSettings) -> Mapping[str, int]:
-    """The priorities of streams, after all relations between settings were checked; SettingsError otherwise."""
+    """Check the constraints between settings, and return the priorities by stream.
+
+    Raise SettingsError on a violation.
+    """
     urls = [endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
     if settings.identity and not all(parse_mqtt_url(url).tls for url in urls):
         raise SettingsError(
-            f"mqtt is {quoted(settings.mqtt)}, which shows no identity; with the setting identity use mqtts://"
+            f"mqtt is {quoted(settings.mqtt)}, which cannot present a certificate; use mqtts:// when identity is set"
         )
     try:
         check_device(device_of(settings))

@@ -1,15 +1,16 @@
-"""The spool's file: an SQLite database that one process has open, checked before anything in it is trusted.
+"""Open, lock and validate the spool's SQLite database.
 
-docs/internals/spool.md has the whole format. The pragmas, and why:
+docs/internals/spool.md describes the format. These pragmas are set:
 
-    journal_mode=WAL, synchronous=FULL   a commit that returned survives the loss of power, for one sync
-    journal_size_limit, wal_autocheckpoint   the write-ahead log stays small
-    page_size                            a commit writes four pages at least, and flash wears by what is written
-    auto_vacuum=INCREMENTAL              pages of trimmed batches can be given back in slices
-    cache_size, temp_store               memory on a small device is scarce, and blobs are read once
+    journal_mode=WAL, synchronous=FULL       a commit costs one fsync and survives a power failure
+    journal_size_limit, wal_autocheckpoint   keep the write-ahead log small
+    page_size                                small, because a commit writes at least four pages and wears the flash
+    auto_vacuum=INCREMENTAL                  the pages of deleted batches can be freed a few at a time
+    cache_size, temp_store                   memory is scarce on small devices, and each blob is read only once
 
-**Delivery**: a file of a newer version, of another device or of another program is refused untouched.
-**Bounds**: one process a folder (flock); the log file holds about WAL_BYTES; the page cache CACHE_KIB.
+Guarantees: a file from a newer version, another device or another program is rejected and left unchanged.
+
+Limits: one process per folder (flock). The write-ahead log holds about WAL_BYTES and the page cache CACHE_KIB.
 """
 
 from __future__ import annotations
@@ -39,10 +40,10 @@ _MAGIC = b"SQLite format 3\0"
 _TRANSIENT = {
     sqlite3.SQLITE_FULL: "free space on its disk",
     sqlite3.SQLITE_IOERR: "free space on its disk, or check it",
-    sqlite3.SQLITE_BUSY: "end what else has it open",
+    sqlite3.SQLITE_BUSY: "stop the other program that has it open",
     sqlite3.SQLITE_NOMEM: "free some memory",
 }
-"""What does not say that the file is damaged, and the next step."""
+"""The SQLite errors that do not indicate corruption, each with advice for the user."""
 
 SCHEMA = """
 CREATE TABLE properties (name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID;
@@ -64,7 +65,7 @@ CREATE TABLE ledger (epoch INTEGER NOT NULL, seq INTEGER NOT NULL, message BLOB 
 
 
 def spool_path(path: Path) -> Path:
-    """The database of a spool named by its folder or by the file itself."""
+    """Return the path of a spool's database, given either its folder or the file itself."""
     return path / FILE_NAME if path.is_dir() else path
 
 
@@ -81,19 +82,20 @@ def _locked(path: Path) -> int:
 
 
 def _check_magic(path: Path) -> None:
-    # With a journal beside it, power went while it was first written: SQLite takes that back.
+    # A rollback journal means that power failed while the file was being created. SQLite rolls that back.
     if Path(f"{path}-journal").exists():
         return
     with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
         start = file.read(len(_MAGIC))
         if start not in (b"", _MAGIC):
             raise StopError(
-                f"spool {path} is no SQLite file (it starts with {start.hex()}); move it away to start an empty spool"
+                f"spool {path} is not an SQLite file (it starts with {start.hex()}); "
+                "move it away to start an empty spool"
             )
 
 
 class SpoolFile:
-    """The open database. `device` becomes the owner of a new one, and must be the owner of an old one."""
+    """The spool's open database. `device` becomes the owner of a new file and must be the owner of an existing one."""
 
     def __init__(self, directory: Path, device: str) -> None:
         self.path = directory / FILE_NAME
@@ -104,11 +106,11 @@ class SpoolFile:
             raise StopError(f"spool {directory} cannot be used: {error.strerror}; give another --dir") from None
         try:
             _check_magic(self.path)
-            written = last_commit(self.path)
+            frames_written = last_commit(self.path)
             self.database = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False, timeout=0.0)
             try:
                 self._prepare(device)
-                self.damage = self._behind_damage(written)
+                self.damage = self._behind_damage(frames_written)
             except BaseException:
                 self.database.close()
                 raise
@@ -128,8 +130,8 @@ class SpoolFile:
             raise StopError(f"{self.path} is another program's database; give another --dir")
         if version > VERSION:
             raise StopError(
-                f"spool {self.path} has version {version}, this program knows {VERSION}; upgrade the agent, or move "
-                "the file away to start an empty spool"
+                f"spool {self.path} has version {version}, but this agent supports {VERSION}; upgrade the agent, "
+                "or move the file away to start an empty spool"
             )
         run(f"PRAGMA cache_size = -{CACHE_KIB}")
         run("PRAGMA temp_store = MEMORY")
@@ -147,31 +149,33 @@ class SpoolFile:
             )
         self._check_owner(device)
 
-    def _behind_damage(self, written: int) -> str:
-        """What the write-ahead log had behind its first damaged frame, when it had something."""
-        _, taken, _ = self.database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-        if written <= taken:
+    def _behind_damage(self, frames_written: int) -> str:
+        """Return a warning if the write-ahead log had commits after a damaged frame, or else an empty string."""
+        _, frames_recovered, _ = self.database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+        if frames_written <= frames_recovered:
             return ""
+        frames_lost = frames_written - frames_recovered
         return (
-            f"the write-ahead log of spool {self.path} is damaged: {written - taken} of its {written} frames are gone, "
-            "with the batches in them that were not sent yet (none, if power was lost while the last was written); "
-            "check the disk"
+            f"the write-ahead log of spool {self.path} is damaged: {frames_lost} of its {frames_written} frames are "
+            "lost, with any unsent batches in them (none, if power failed during the last write); check the disk"
         )
 
     def _check_owner(self, device: str) -> None:
-        found = self.database.execute("SELECT value FROM properties WHERE name = 'device'").fetchone()
-        if found is None:
+        owner_row = self.database.execute("SELECT value FROM properties WHERE name = 'device'").fetchone()
+        if owner_row is None:
             self.database.execute("INSERT INTO properties VALUES ('device', ?)", (device,))
-        elif found[0] != device:
+        elif owner_row[0] != device:
             raise StopError(
-                f"spool {self.path} belongs to device {quoted(found[0])}, not {quoted(device)}; "
-                f"give --device {found[0]}, or another --dir"
+                f"spool {self.path} belongs to device {quoted(owner_row[0])}, not {quoted(device)}; "
+                f"give --device {owner_row[0]}, or another --dir"
             )
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        """All or nothing; who has changed nothing may roll back. RetryError when the disk is full or fails, StopError
-        when the file is damaged."""
+        """Run the block in one transaction. A block that has changed nothing may roll back by itself.
+
+        Raise RetryError if the disk is full or failing, and StopError if the file is corrupt.
+        """
         try:
             self.database.execute("BEGIN IMMEDIATE")
             try:
@@ -186,16 +190,16 @@ class SpoolFile:
             raise self.classified(error) from None
 
     def classified(self, error: sqlite3.Error) -> EdgewaterError:
-        """What the caller must do about `error`."""
-        step = _transient_step(error)
-        return RetryError(f"spool {self.path}: {error}; {step}") if step else self.damaged(str(error))
+        """Convert an SQLite error to RetryError if it is transient, and to StopError otherwise."""
+        advice = _transient_step(error)
+        return RetryError(f"spool {self.path}: {error}; {advice}") if advice else self.damaged(str(error))
 
     def damaged(self, how: str) -> StopError:
-        """The error for a file that cannot be used any more."""
+        """Return the error to raise when the file is no longer usable."""
         return StopError(f"spool {self.path}: {how}; {_repair(self.path)}")
 
     def close(self) -> None:
-        """Close the database, then let others have the folder. A second call does nothing."""
+        """Close the database, then release the folder's lock. A second call does nothing."""
         self.database.close()
         lock, self._lock = self._lock, -1
         if lock >= 0:
@@ -203,7 +207,7 @@ class SpoolFile:
 
 
 def _transient_step(error: Exception) -> str | None:
-    """What to do about an error that goes with its cause; None: the file may be damaged."""
+    """Return the advice for a transient error, or None if the file may be corrupt."""
     return _TRANSIENT.get(_code(error))
 
 
@@ -213,20 +217,22 @@ def _code(error: Exception) -> int:
 
 
 def _to_open(error: Exception, path: Path) -> str:
-    """The next step. Only for a file that may be damaged one that ends with an empty spool."""
+    """Return the advice for a failure to open the spool. It suggests an empty spool only if the file may be corrupt."""
     if isinstance(error, OSError) or _code(error) == sqlite3.SQLITE_CANTOPEN:
         return "check its folder, its owner and the disk, then start"
-    step = _transient_step(error)
-    return f"{step}, then start" if step else _repair(path)
+    advice = _transient_step(error)
+    return f"{advice}, then start" if advice else _repair(path)
 
 
 def _repair(path: Path) -> str:
-    return f"check the disk; `sqlite3 {path} .recover` saves what can be read, and without the file an empty one begins"
+    return f"check the disk; `sqlite3 {path} .recover` salvages readable data; remove the file to start empty"
 
 
 def read_ledger(path: Path | str) -> Iterator[bytes]:
-    """The wire message of every batch that the spool at `path` (folder or file) accepted with `ledger` on, in order of
-    (epoch, seq), trimmed ones too. Opens read-only, also while an agent runs. StopError when there is no spool.
+    """Yield the wire message of every batch that the spool accepted while `ledger` was on, ordered by (epoch, seq).
+
+    `path` is the spool's folder or file. Batches that were deleted after their acknowledgement are included. The file
+    is opened read-only, so an agent may be running. Raise StopError if there is no spool.
     """
     file = spool_path(Path(path))
     if not file.is_file():

@@ -1,7 +1,8 @@
-"""What the agent tells systemd: that it is ready, how it is, that it still works (sd_notify(3), a datagram a message).
+"""Report the agent's readiness, status and liveness to systemd, as described in sd_notify(3).
 
-**Delivery**: nothing waits for an answer; without NOTIFY_SOCKET nothing is sent. **Bounds**: one datagram of at most
-500 characters of status every STATUS_INTERVAL_S; the sign of life goes out four times in the watchdog's interval.
+Each message is one datagram, and no reply is awaited. Nothing is sent unless NOTIFY_SOCKET is set.
+
+Limits: at most one status of 500 characters per STATUS_INTERVAL_S, and four pings per watchdog interval.
 """
 
 from __future__ import annotations
@@ -20,10 +21,8 @@ log = logging.getLogger("edgewater.agent")
 
 
 class Notifier:
-    """One process's way to the system that started it."""
-
     def __init__(self, environment: MutableMapping[str, str] | None = None) -> None:
-        """Take the address out of the environment, so that no child speaks for the agent."""
+        """Remove systemd's variables from the environment, so that no child process can report for the agent."""
         environment = os.environ if environment is None else environment
         self._address = environment.pop("NOTIFY_SOCKET", "")
         watched = environment.pop("WATCHDOG_PID", "") in ("", str(os.getpid()))
@@ -47,34 +46,33 @@ class Notifier:
             return
         except OSError as error:
             if not self._failing:
-                log.warning("systemd at %s cannot be told %s: %s", self._address, text[:100], error.strerror)
+                log.warning("cannot notify systemd at %s of %s: %s", self._address, text[:100], error.strerror)
             self._failing = True
         else:
             self._failing = False
 
     def ready(self) -> None:
-        """The agent serves; told once."""
+        """Report that startup is complete. Only the first call sends a message."""
         if not self._ready:
             self._ready = True
             self._send("READY=1")
 
     def alive(self, now_s: float) -> None:
-        """It has got on since the last call. Where that is not so, do not call: the watchdog then starts it anew."""
+        """Ping the watchdog. Call this only after progress was made, so that systemd restarts an agent that hangs."""
         if self._interval_s and now_s >= self._alive_at_s + self._interval_s:
             self._alive_at_s = now_s
             self._send("WATCHDOG=1")
 
     def status(self, text: str, now_s: float) -> None:
-        """A line for `systemctl status`, when it has changed."""
+        """Update the line that `systemctl status` shows, if it has changed."""
         if text != self._status and now_s >= self._status_at_s + STATUS_INTERVAL_S:
-            self._status, self._status_at_s = text, now_s
+            self._status = text
+            self._status_at_s = now_s
             self._send("STATUS=" + text.replace("\n", " ")[:_STATUS_CHARACTERS_MAX])
 
     def stopping(self) -> None:
-        """It is about to end."""
         self._send("STOPPING=1")
 
     def close(self) -> None:
-        """Close the socket."""
         if self._socket is not None:
             self._socket.close()

@@ -1,20 +1,11 @@
-"""A test kit for functions: no services and no processes; a test moves the time, publishes messages, looks at rows.
+"""Test device functions without services or subprocesses.
 
-    from edgewater.testing import FunctionKit
+A test advances a simulated clock, publishes MQTT messages and inspects the resulting rows. The kit calls functions and
+collects their rows with the same code as a device (`functions/invocation.py`). It also encodes and decodes every batch,
+so a test sees exactly what a table would receive.
 
-    def test_the_boiler() -> None:
-        kit = FunctionKit("boiler.py")
-        kit.advance(1)
-        kit.publish("sensors/kitchen/temperature", "21.5")
-        assert kit.rows("readings")[0]["value"] == 71.5
-
-The kit calls functions and gathers their rows with the code that a device runs (`functions/function_calls.py`), encodes
-every batch and decodes it again: what a test sees is what a table gets. A function's error is raised in the test as it
-is, with what the agent would say of it as a note. What it would say of a value that it leaves out is a warning. Code
-that reads a clock itself sees the real time; the time of the kit begins at 2025-01-01 UTC.
-
-**Delivery**: nothing leaves the test. **Bounds**: all rows stay in memory; a chain of functions ends, since circles are
-refused when the kit is made.
+Limits: all rows stay in memory, and nothing is sent anywhere. A chain of `on_stream` functions always terminates,
+because cycles are rejected when the kit is created.
 """
 
 from __future__ import annotations
@@ -22,6 +13,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Self
@@ -40,7 +32,7 @@ from .functions.topic_filter import check_topic, matches
 __all__ = ["FunctionKit"]
 
 START_US = 1_735_689_600_000_000
-"""2025-01-01 UTC."""
+"""The default start of the simulated clock: 2025-01-01 UTC."""
 BATCH_ROWS = 1000
 FLUSH_INTERVAL_S = 0.2
 
@@ -48,14 +40,38 @@ Source = str | Path | ModuleType
 
 
 class FunctionKit:
-    """The functions of some files or modules, as one device would run them."""
+    """Runs the functions of some files or modules in a test, as one device would run them.
+
+    An exception from a function propagates to the test, with the agent's log message attached as a note. A value that
+    the agent would drop causes a warning. Code that reads the system clock itself sees the real time.
+
+    Args:
+        *sources: Paths of function files, or imported modules.
+        batch_rows: The maximum number of rows in a batch, like the agent's setting of that name.
+        start_us: The start of the simulated clock, in microseconds since 1970 UTC. The default is 2025-01-01.
+
+    Raises:
+        RejectError: No source is given, or the agent would reject the functions (for example, a duplicate name).
+        StopError: A file cannot be read.
+        Exception: Anything that a file raises while it is loaded.
+
+    Example:
+        >>> from pathlib import Path
+        >>> from edgewater.testing import FunctionKit
+        >>> _ = Path("boiler.py").write_text('''
+        ... from edgewater import every
+        ...
+        ... @every(10)
+        ... def boiler():
+        ...     return {"temperature": 71.5}
+        ... ''')
+        >>> with FunctionKit("boiler.py") as kit:
+        ...     kit.advance(15)  # The function is called at 0 s and at 10 s.
+        ...     [(row["name"], row["value"]) for row in kit.rows("readings")]
+        [('temperature', 71.5), ('temperature', 71.5)]
+    """
 
     def __init__(self, *sources: Source, batch_rows: int = BATCH_ROWS, start_us: int = START_US) -> None:
-        """Load `sources`: paths of function files, or modules. The first calls of functions with a timer are due at
-        once, that is with the first `advance`.
-
-        Raises what the files raise, and RejectError for what the agent would refuse.
-        """
         if not sources:
             raise RejectError('FunctionKit needs a function file or a module, as FunctionKit("boiler.py")')
         self._clock = ManualClock(start_us)
@@ -66,8 +82,8 @@ class FunctionKit:
         """The WSGI application of the first source that has one."""
         for source in sources:
             self._load(source, batch_rows)
-        if circle := cycle_text({name: work.declaration for name, work in self._works.items()}):
-            raise RejectError(circle)
+        if cycle := cycle_text({name: invoker.declaration for name, invoker in self._works.items()}):
+            raise RejectError(cycle)
 
     def _load(self, source: Source, batch_rows: int) -> None:
         program = load_module(source) if isinstance(source, ModuleType) else load_file(Path(source))
@@ -88,7 +104,7 @@ class FunctionKit:
 
     @property
     def time_us(self) -> int:
-        """The kit's time, in microseconds since 1970-01-01 UTC; rows without a `ts` of their own have it."""
+        """The simulated time, in microseconds since 1970-01-01 UTC. Rows without their own `ts` get this time."""
         return self._clock.time_us()
 
     @property
@@ -97,11 +113,22 @@ class FunctionKit:
         return tuple(self._works)
 
     def advance(self, seconds: float) -> None:
-        """Move the time, and call what is due on the way, each at its time; rows for functions on_stream follow."""
+        """Advance the simulated clock, and call each `every` function at the times when it is due.
+
+        The first call of each function is due immediately, so it happens during the first `advance()`. The resulting
+        rows are passed on to `on_stream` functions.
+
+        Args:
+            seconds: How far to advance the clock.
+
+        Raises:
+            RejectError: `seconds` is negative, or a function returned something that is not rows.
+            Exception: Anything that a function raises.
+        """
         if not seconds >= 0:
-            raise RejectError(f"advance({quoted(seconds)}): time does not go back")
+            raise RejectError(f"advance({quoted(seconds)}): the time must not be negative")
         end_s = self._clock.monotonic_s() + seconds
-        while (due_s := min((work.due_s for work in self._works.values()), default=end_s)) <= end_s:
+        while (due_s := min((invoker.due_s for invoker in self._works.values()), default=end_s)) <= end_s:
             self._clock.advance(max(0.0, due_s - self._clock.monotonic_s()))
             self._run_due()
         self._clock.advance(max(0.0, end_s - self._clock.monotonic_s()))
@@ -109,48 +136,58 @@ class FunctionKit:
 
     def _run_due(self) -> None:
         now_s = self._clock.monotonic_s()
-        for work in self._works.values():
-            if now_s >= work.next_call_s:
+        for invoker in self._works.values():
+            if now_s >= invoker.next_call_s:
                 try:
-                    self._attempt(work, work.call)
+                    self._attempt(invoker, invoker.call)
                 finally:
-                    work.called()
-            if now_s >= work.flush_at_s:
-                self._send(work, work.flush())
+                    invoker.called()
+            if now_s >= invoker.flush_at_s:
+                self._send(invoker, invoker.flush())
 
     # -- messages and rows -------------------------------------------------------------------------------------
 
     def publish(
         self, topic: str, payload: bytes | str | float | dict[str, Any] | list[Any] | None, *, retained: bool = False
     ) -> int:
-        """Give a message to each function that listens at `topic`; how many do. `retained`: as one that the broker had
-        kept.
+        """Deliver an MQTT message to each `on_topic` function whose filter matches, and return how many matched.
 
-        Bytes are taken as they are, text as UTF-8; anything else becomes JSON.
+        Args:
+            topic: The topic, without wildcards.
+            payload: Bytes are passed unchanged, a string is encoded as UTF-8, and anything else is encoded as JSON.
+            retained: Whether to mark the message as retained by the broker.
+
+        Raises:
+            RejectError: The topic is invalid, or a function returned something that is not rows.
+            StopError: The payload cannot be encoded as JSON.
+            Exception: Anything that a function raises.
         """
         message = Deliver(check_topic(topic), _payload(payload), self._clock.time_us(), retained)
-        wanted = [
-            work
-            for work in self._works.values()
-            if work.declaration.topic and matches(work.declaration.topic, message.topic)
+        subscribers = [
+            invoker
+            for invoker in self._works.values()
+            if invoker.declaration.topic and matches(invoker.declaration.topic, message.topic)
         ]
-        for work in wanted:
-            self._attempt(work, lambda work=work: work.take(message))  # type: ignore[misc]  # bound at once
+        for invoker in subscribers:
+            self._attempt(invoker, partial(invoker.take, message))
         self._flush()
-        return len(wanted)
+        return len(subscribers)
 
     def rows(self, stream: str = "readings") -> list[dict[str, Any]]:
-        """All rows that functions have put into `stream` so far, in order: `ts` and the columns, null as None."""
+        """Return all rows written to `stream` so far, in order.
+
+        Each is a dict of `ts` and the columns; null is None.
+        """
         return list(self._rows.get(stream, ()))
 
     def clear(self) -> None:
-        """Forget the rows so far."""
+        """Discard the rows collected so far."""
         self._rows.clear()
 
     def close(self) -> None:
-        """End the event loops of async functions."""
-        for work in self._works.values():
-            work.close()
+        """Close the event loops of async functions."""
+        for invoker in self._works.values():
+            invoker.close()
 
     def __enter__(self) -> Self:
         return self
@@ -163,30 +200,30 @@ class FunctionKit:
             self.close()
 
     def _flush(self) -> None:
-        """Send what is gathered; rows that this brings about too."""
-        while waiting := [work for work in self._works.values() if work.flush_at_s < float("inf")]:
-            for work in waiting:
-                self._send(work, work.flush())
+        """Flush all buffered rows, including those that `on_stream` functions produce as a result."""
+        while unflushed := [invoker for invoker in self._works.values() if invoker.flush_at_s < float("inf")]:
+            for invoker in unflushed:
+                self._send(invoker, invoker.flush())
 
-    def _attempt(self, work: Work, call: Callable[[], Iterator[Batch]]) -> None:
+    def _attempt(self, invoker: Work, call: Callable[[], Iterator[Batch]]) -> None:
         try:
-            bodies = list(call())
+            batches = list(call())
         except Exception as error:
-            path, line = self._lines[work.name]
-            place = place_of(error, path, line)
-            error.add_note(f"the agent would say: function {work.name}: {text_of(error)} ({place})")
+            path, line = self._lines[invoker.name]
+            location = place_of(error, path, line)
+            error.add_note(f"the agent would say: function {invoker.name}: {text_of(error)} ({location})")
             raise
-        self._send(work, bodies)
+        self._send(invoker, batches)
 
-    def _send(self, work: Work, bodies: Iterable[Batch]) -> None:
-        for batch in bodies:
+    def _send(self, invoker: Work, batches: Iterable[Batch]) -> None:
+        for batch in batches:
             self._rows.setdefault(batch.stream, []).extend(rows_of_body(batch.body, batch.rows))
             for reader in self._works.values():
                 if reader.declaration.reads == batch.stream:
                     rows = Rows(batch.stream, batch.rows, batch.body)
-                    self._attempt(reader, lambda reader=reader, rows=rows: reader.take(rows))  # type: ignore[misc]  # bound at once
-        for text in work.notes.take():
-            warnings.warn(f"function {work.name}: {text} ({self._lines[work.name][1]})", stacklevel=2)
+                    self._attempt(reader, partial(reader.take, rows))
+        for text in invoker.notes.take():
+            warnings.warn(f"function {invoker.name}: {text} ({self._lines[invoker.name][1]})", stacklevel=2)
 
 
 def _payload(payload: object) -> bytes:
@@ -199,4 +236,6 @@ def _payload(payload: object) -> bytes:
     try:
         return json.dumps(payload).encode()
     except (TypeError, ValueError) as error:
-        raise StopError(f"payload {quoted(payload)} is no JSON: {error}; give bytes, text or what JSON has") from None
+        raise StopError(
+            f"payload {quoted(payload)} is not JSON serializable: {error}; pass bytes or a string"
+        ) from None

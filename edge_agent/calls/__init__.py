@@ -1,1 +1,1 @@
-"""Calls that come from a gateway: who takes them, and what the agent answers of itself."""
+"""Handle calls from a gateway: dispatch them to functions, or answer them with the agent's own diagnostics."""

@@ -1,6 +1,6 @@
-"""What an agent tells of itself when it is called: `@logs`, its last lines, and `@support`, these and its state.
+"""The agent's diagnostic calls: `@logs` returns its recent log lines, and `@support` adds its settings and status.
 
-**Bounds**: LINES_MAX lines of CHARACTERS_MAX, in memory.
+Limits: LINES_MAX lines of up to CHARACTERS_MAX characters are kept in memory.
 """
 
 from __future__ import annotations
@@ -29,26 +29,30 @@ _SAID = re.compile(rf"""({_WORDS}["']?\s*[=:]\s*|(?i:bearer|basic) )("[^"]*"|'[^
 
 
 def without_secrets(value: Any) -> Any:
-    """Without passwords in URLs, what follows `token=` and its like, and the values of variables called so."""
-    known = [text for name, text in os.environ.items() if len(text) > 3 and re.search(_WORDS, name)]
+    """Return a copy of `value` with secrets masked.
 
-    def clean(one: Any) -> Any:
-        if isinstance(one, dict):
-            return {key: clean(each) for key, each in one.items()}
-        if isinstance(one, list):
-            return [clean(each) for each in one]
-        if one is None or isinstance(one, int | float):
-            return one
-        text = str(one).encode(errors="replace").decode()
-        for secret in known:
+    This covers passwords in URLs, values after `token=` and similar keys, and the values of environment variables with
+    such names.
+    """
+    environment_secrets = [text for name, text in os.environ.items() if len(text) > 3 and re.search(_WORDS, name)]
+
+    def redact(item: Any) -> Any:
+        if isinstance(item, dict):
+            return {key: redact(member) for key, member in item.items()}
+        if isinstance(item, list):
+            return [redact(member) for member in item]
+        if item is None or isinstance(item, int | float):
+            return item
+        text = str(item).encode(errors="replace").decode()
+        for secret in environment_secrets:
             text = text.replace(secret, "***")
         return _SAID.sub(r"\1***", re.sub(r"://\S+", lambda url: redacted(f"x{url[0]}")[1:], text))
 
-    return clean(value)
+    return redact(value)
 
 
 class Support(logging.Handler):
-    """Keeps what is logged."""
+    """A logging handler that buffers recent lines and answers the diagnostic calls."""
 
     FUNCTIONS = ("@logs", "@support")
 
@@ -59,16 +63,15 @@ class Support(logging.Handler):
         self._lines: deque[dict[str, Any]] = deque(maxlen=LINES_MAX)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """As logging has it."""
         text = without_secrets(f"{record.levelname} {record.getMessage()}")[:CHARACTERS_MAX]
         self._lines.append({"id": str(time.monotonic_ns()), "at": record.created, "text": text})
 
     def answer(self, call: Call) -> Reply:
-        """With the lines after the one whose id is the query; all, where that is not among them."""
+        """Return the log lines after the one whose id is the call's query, or all lines if that id is not buffered."""
         lines = list(self._lines)
-        first = next((number + 1 for number, line in enumerate(lines) if line["id"] == call.query), 0)
-        found: dict[str, Any] = {}
+        first = next((index + 1 for index, line in enumerate(lines) if line["id"] == call.query), 0)
+        report: dict[str, Any] = {}
         if call.function == "@support":
-            found = {"edgewater": version_text(), "python": sys.version, "system": list(os.uname())}
-            found |= without_secrets({"at": time.time(), "settings": self._settings, "status": self._status()})
-        return json_reply(call.id, {**found, "log": lines[first:]})
+            report = {"edgewater": version_text(), "python": sys.version, "system": list(os.uname())}
+            report |= without_secrets({"at": time.time(), "settings": self._settings, "status": self._status()})
+        return json_reply(call.id, {**report, "log": lines[first:]})

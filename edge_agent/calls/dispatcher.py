@@ -1,8 +1,10 @@
-"""Takes a device's calls, hands each to its function when that is free, and says how it ended.
+"""Queue the gateway calls for a device, pass each to its function when that is free, and publish the outcome.
 
-**Delivery**: a call is handed over at most once, and only in the session that it was made for. One that waits here
-beyond its deadline is not run; one whose process ends is `unknown`. **Bounds**: WAITING_MAX calls and WAITING_BYTES_MAX
-wait; an id is kept until its deadline.
+Guarantees: a call is passed to a function at most once, and only in the session that it was addressed to. A call whose
+deadline passes in the queue is not run. If the function's process ends during a call, the outcome is `unknown`.
+
+Limits: the queue holds WAITING_MAX calls and WAITING_BYTES_MAX bytes. A call's id is remembered until shortly after its
+deadline.
 """
 
 from __future__ import annotations
@@ -29,7 +31,10 @@ log = logging.getLogger("edgewater.calls")
 
 
 class Served(NamedTuple):
-    """A function as it runs: `process` is another one after each start; it takes so many calls `at_once`."""
+    """A running function.
+
+    `process` changes with each restart, `at_once` is its concurrency, and `give` sends a call.
+    """
 
     process: int
     at_once: int
@@ -37,7 +42,7 @@ class Served(NamedTuple):
 
 
 class Desk:
-    """`take` from any thread, all else from one."""
+    """Dispatches one device's calls. `enqueue_message()` is thread-safe; call everything else from one thread."""
 
     def __init__(self, device: str, weight: float, publish: Callable[[str, bytes], object]) -> None:
         self._device = device
@@ -51,41 +56,41 @@ class Desk:
         self._forget: list[tuple[float, str]] = []
 
     def filters(self, functions: Iterable[str]) -> tuple[str, ...]:
-        """The topics to listen at."""
+        """Return the topics on which this device's calls and the probes for `functions` arrive."""
         return (call_messages.CALL + self._device, *(call_messages.WANTED + name for name in sorted(functions)))
 
     def take(self, topic: str, payload: bytes) -> bool:
-        """Whether a message is ours; `turn` reads it."""
-        ours = topic == call_messages.CALL + self._device or topic.startswith(call_messages.WANTED)
-        if ours:
+        """Queue the message for `dispatch()` if it is a call or a probe, and return whether it was."""
+        is_call_topic = topic == call_messages.CALL + self._device or topic.startswith(call_messages.WANTED)
+        if is_call_topic:
             self._unread.append(payload)
-        return ours
+        return is_call_topic
 
     @property
     def busy(self) -> bool:
-        """Whether `turn` may have something to do."""
+        """Whether `dispatch()` may have work to do."""
         return bool(self._unread or self._waiting or self._given)
 
     @property
     def pause_s(self) -> float:
-        """Until the time of a call that waits is over."""
+        """The time until the first queued call expires."""
         return min((call.deadline_s for call in self._waiting), default=float("inf")) - call_messages.device_clock_s()
 
-    def turn(self, served: Mapping[str, Served]) -> None:
-        """Answer and hand over what can be."""
+    def turn(self, targets: Mapping[str, Served]) -> None:
+        """Read new messages, fail the calls that expired or lost their process, and start those that can run."""
         while self._unread:
-            self._read(self._unread.popleft(), served)
+            self._read(self._unread.popleft(), targets)
         for call, process in list(self._given.values()):
-            if call.function not in served or served[call.function].process != process:
+            if call.function not in targets or targets[call.function].process != process:
                 self.replied(
                     call_messages.failure(call.id, "unknown", 502, "the function's process ended during the call")
                 )
         running = Counter(call.function for call, _ in self._given.values())
-        waiting, self._waiting = self._waiting, []
-        for call in waiting:
-            function = served.get(call.function)
-            if late := call_messages.too_late(call):
-                self._say(call.gateway, late)
+        queued, self._waiting = self._waiting, []
+        for call in queued:
+            function = targets.get(call.function)
+            if expired_reply := call_messages.too_late(call):
+                self._say(call.gateway, expired_reply)
             elif function is None or not function.at_once:
                 self._refuse(call, 503, f"{call.function} does not run on {self._device} now")
             elif running[call.function] < function.at_once:
@@ -96,11 +101,11 @@ class Desk:
                 self._waiting.append(call)
 
     def replied(self, reply: Reply) -> None:
-        """A function has answered."""
-        if given := self._given.pop(reply.id, None):
-            self._say(given[0].gateway, call_messages.within_bounds(reply))
+        """Publish a function's reply, unless the call has already been given up."""
+        if running_call := self._given.pop(reply.id, None):
+            self._say(running_call[0].gateway, call_messages.within_bounds(reply))
 
-    def _read(self, payload: bytes, served: Mapping[str, Served]) -> None:
+    def _read(self, payload: bytes, targets: Mapping[str, Served]) -> None:
         try:
             message = call_messages.decode(payload)
         except DecodeError as error:
@@ -110,20 +115,23 @@ class Desk:
         while self._forget and self._forget[0][0] < now_s:
             self._seen.discard(heapq.heappop(self._forget)[1])
         if isinstance(message, Probe):
-            names = [name for name, function in served.items() if function.at_once]
+            names = [name for name, function in targets.items() if function.at_once]
             self._say(message.gateway, Offer(message.asked_s, self._session, now_s, self._weight, names))
-        # Of another session nothing is known: that may be a clone of this device, which runs it.
+        # Calls for another session are ignored without a reply, because a clone of this device may be running them.
         elif isinstance(message, Call) and message.session == self._session and message.id not in self._seen:
             self._seen.add(message.id)
-            # Its gateway waits a little longer, and must not hear `not run` of a copy.
+            # The gateway waits a little past the deadline, and must not be told "not run" because of a duplicate.
             heapq.heappush(self._forget, (min(now_s + call_messages.TIMEOUT_MAX_S, message.deadline_s) + 5, message.id))
-            if len(self._waiting) >= WAITING_MAX or sum(len(one.body) for one in self._waiting) >= WAITING_BYTES_MAX:
+            if (
+                len(self._waiting) >= WAITING_MAX
+                or sum(len(queued_call.body) for queued_call in self._waiting) >= WAITING_BYTES_MAX
+            ):
                 self._refuse(message, 429, f"{WAITING_MAX} calls or {WAITING_BYTES_MAX} bytes wait on {self._device}")
             else:
                 self._waiting.append(message)
 
-    def _refuse(self, call: Call, status: int, why: str) -> None:
-        self._say(call.gateway, call_messages.failure(call.id, "refused", status, why))
+    def _refuse(self, call: Call, status: int, reason: str) -> None:
+        self._say(call.gateway, call_messages.failure(call.id, "refused", status, reason))
 
     def _say(self, gateway: str, message: Offer | Reply) -> None:
         self._publish(f"{call_messages.ANSWER}{gateway}/{self._device}", call_messages.encode(message))

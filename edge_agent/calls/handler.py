@@ -1,4 +1,7 @@
-"""Joins the desk to an agent's functions and to its connection; `take` in the network thread, all else in the main."""
+"""Connect the call dispatcher to the agent's functions and to its MQTT connection.
+
+`on_message()` runs in the network thread, and everything else in the main thread.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ __all__ = ["Answering"]
 
 
 class Answering:
-    """Where the settings allow no calls, it only passes on what is for functions on_topic."""
+    """Routes incoming messages to the dispatcher or to `on_topic` functions. If calls are disabled, only the latter."""
 
     def __init__(
         self, settings: AgentSettings, supervisor: Supervisor, sender: Sender, status: Callable[[], dict[str, Any]]
@@ -38,18 +41,18 @@ class Answering:
             logging.getLogger().addHandler(self._support)
 
     def want(self, filters: tuple[str, ...]) -> None:
-        """What functions on_topic wait for."""
+        """Set the topic filters of the `on_topic` functions."""
         self._of_functions = filters
         self.listen()
 
     def listen(self) -> None:
-        """At those topics, and at the calls of the functions that run now."""
+        """Subscribe to the functions' topic filters, and to the call topics of the functions that are running."""
         filters = self._of_functions + (self._desk.filters(self._served()) if self._on else ())
         if filters != self._sender.line.filters:
             self._sender.want(filters)
 
     def take(self, topic: str, payload: bytes, retained: bool, filters: tuple[str, ...]) -> None:
-        """A message from the broker."""
+        """Route a message from the broker."""
         if self._on and self._desk.take(topic, payload):
             self._supervisor.wake()
         else:
@@ -57,24 +60,24 @@ class Answering:
 
     @property
     def pause_s(self) -> float:
-        """Until `turn` is due at the latest."""
+        """The time within which `dispatch()` must be called."""
         return self._desk.pause_s
 
     def turn(self) -> None:
-        """After each poll of the supervisor."""
+        """Dispatch pending calls. Call this after each poll of the supervisor."""
         if self._desk.busy:
-            own = Served(0, 1 << 16, lambda call: self._desk.replied(self._support.answer(call)))
-            self._desk.turn(self._served() | dict.fromkeys(Support.FUNCTIONS, own))
+            diagnostics_target = Served(0, 1 << 16, lambda call: self._desk.replied(self._support.answer(call)))
+            self._desk.turn(self._served() | dict.fromkeys(Support.FUNCTIONS, diagnostics_target))
 
     def _served(self) -> dict[str, Served]:
         return {
-            one.name: Served(
-                one.process.pid,
-                0 if one.state != "running" else THREADS if one.declaration.http else 1,
-                functools.partial(self._give, one),
+            function.name: Served(
+                function.process.pid,
+                0 if function.state != "running" else THREADS if function.declaration.http else 1,
+                functools.partial(self._give, function),
             )
-            for one in self._supervisor.functions
-            if one.process is not None and one.declaration is not None and not one.declaration.reads
+            for function in self._supervisor.functions
+            if function.process is not None and function.declaration is not None and not function.declaration.reads
         }
 
     def _give(self, function: FunctionProcess, call: Call) -> None:

@@ -1,11 +1,11 @@
-"""A device whose clock was not set when it booted: its rows are marked, wait a little, and are corrected.
+"""Handle a device that boots with an unset clock: its rows are flagged, held back for a while, and corrected.
 
-    machine      what this machine says of its clock
-    judgement    whether the clock is set, a pure function of that
-    marks        rows that an unset clock has stamped, marked and corrected, pure
-    correction   what is done about it in the spool, and remembered there
+    system_clock.py    reads the machine's clocks and the state of its time service
+    sync_check.py      decides from that whether the clock is set (pure)
+    unsynced_rows.py   flags and corrects the rows that an unset clock has timestamped (pure)
+    correction.py      the state machine that applies this to the spool and persists its state there
 
-docs/adr/0012-clocks-that-are-not-set.md says why so.
+docs/adr/0012-clocks-that-are-not-set.md explains the design.
 """
 
 from __future__ import annotations

@@ -1,20 +1,24 @@
-"""What an agent does while the clock of its device is not set, and once it is.
+"""Hold back, flag and correct the rows of a device whose clock was not set at boot.
 
-    waits     rows are marked (`marks.py`) and stay in the spool; at most `wait_s` after a bridge has answered
-    sent      that is over: marked rows go out as they are
-    learned   the clock was set while they waited: their times are corrected in the spool, slice by slice, then the
-              numbers of their epochs, which tell when they were made; then they are sent
-    set       nothing is left to do in this boot; for what was sent with a mark, a row in `clock_corrections` says by
-              how much its times were wrong
+The states, which are stored in the spool under these names, are:
 
-Epochs made since the unset boot began are kept back as a whole, so that rows keep their order and a message that may
-have been sent is never changed. Where the clock is set at start, there is no keeper.
+    waits     The clock is not set. Rows are flagged (`unsynced_rows.py`) and stay in the spool, for at most `wait_s`
+    after a bridge has responded.
+    sent      The wait has timed out. Flagged rows are sent as they are.
+    learned   The clock was set during the wait. The spooled timestamps are corrected a slice at a time, and so are the
+    epoch numbers, which contain their creation time. Then the rows are sent.
+    set       Nothing is left to do in this boot. If flagged rows were sent, a row in `clock_corrections` gives their
+    error.
 
-**Delivery**: each step is remembered in the spool before it takes effect, with the exact correction; killed at any
-moment, the next start in the same boot goes on, and each row is sent once: marked, or corrected. After another boot
-nobody can know how wrong the clock was; then rows keep their marks.
-**Bounds**: `wait_s`; OFFSETS_MAX times a clock is set wrongly in one boot, then the oldest marks stay uncorrected; a
-slice is SLICE_BYTES. LATE_S after the clock was set, rows measured before count as any others.
+All epochs created since the boot are held back as a whole. So rows keep their order, and a message that may have been
+sent is never changed. If the clock is set when the agent starts, no corrector is created.
+
+Guarantees: each transition is stored in the spool, with the exact correction, before it takes effect. After a crash,
+the next start in the same boot resumes, and each row is sent once, either flagged or corrected. After a reboot the
+clock's error cannot be known, so rows keep their flags.
+
+Limits: the last OFFSETS_MAX wrong clock settings of a boot are tracked, and rows from older ones stay uncorrected. A
+slice has SLICE_BYTES. Rows that arrive more than LATE_ROWS_S after the clock was set are not corrected.
 """
 
 from __future__ import annotations
@@ -41,7 +45,7 @@ from .unsynced_rows import Stretch, corrected, mark_of, marked
 __all__ = ["ClockKeeper", "Clocks", "keeper_for", "release"]
 
 STEP_US = 100_000
-"""A clock that is off by more was set meanwhile; less is how exactly two clocks are read."""
+"""A larger change of the offset means that the clock was stepped. A smaller one is noise from reading two clocks."""
 SLACK_US = 1_000_000
 OFFSETS_MAX = 16
 SLICE_BYTES = 1 << 20
@@ -53,30 +57,33 @@ log = logging.getLogger("edgewater.agent")
 
 
 class Clocks(Protocol):
-    """What `Machine` says, or a test."""
+    """The interface of `LinuxClocks`, which tests replace with a fake."""
 
     boot: str
 
     def time_us(self) -> int:
-        """What the clock says."""
+        """Return the wall-clock time."""
         ...
 
     def since_boot_us(self) -> int:
-        """Time since the boot."""
+        """Return the time since boot."""
         ...
 
     def offset_us(self) -> int:
-        """The clock less the time since the boot."""
+        """Return the wall-clock time minus the time since boot."""
         ...
 
     def evidence(self, *, stepped: bool = False) -> Evidence:
-        """What to judge the clock by."""
+        """Return the evidence on whether the clock is set."""
         ...
 
 
 class _Record(msgspec.Struct, frozen=True):
-    """What the spool remembers of one boot. `after_epoch`: epochs above it are this boot's; `offsets_us`: what its
-    unset clocks said when it began; `set_offset_us`: what a set one would have said."""
+    """The clock state of one boot, as stored in the spool.
+
+    Epochs above `after_epoch` belong to this boot. `offsets_us` has the boot time according to each wrong setting of
+    the clock, and `set_offset_us` has the true boot time.
+    """
 
     boot: str
     state: str
@@ -96,41 +103,44 @@ def _remembered(spool: Spool) -> _Record | None:
     try:
         return msgspec.json.decode(text, type=_Record)
     except UNREADABLE as error:
-        log.warning("the spool's note on the clock cannot be read (%s); marked rows go out as they are", error)
+        log.warning("the clock state in the spool cannot be read (%s); flagged rows are sent uncorrected", error)
         return None
 
 
 def release(spool: Spool) -> None:
-    """Before somebody sends without a keeper: rows that wait may have been sent, with their marks, from now on."""
+    """Record that held-back rows may be sent with their flags from now on. Call this before sending without a
+    corrector.
+    """
     record = _remembered(spool)
     if record is not None and record.state in ("waits", "learned") and record.boot == boot_of():
         spool.write_properties(msgspec.structs.replace(record, state="sent").properties)
 
 
 def keeper_for(spool: Spool, clocks: Clocks, wait_s: float) -> ClockKeeper | None:
-    """A keeper, when the clock was not set at some time in this boot and something is left to do about it.
+    """Return a corrector if the clock was unset at some point in this boot and work remains, or else None.
 
-    `wait_s` 0: the clock is taken as it is.
+    A `wait_s` of 0 means that the clock is always trusted.
     """
     if wait_s <= 0:
         return None
     record = _remembered(spool)
     if record is None or record.boot != clocks.boot:
-        evidence, now_us = clocks.evidence(), clocks.time_us()
+        evidence = clocks.evidence()
+        now_us = clocks.time_us()
         if is_set(evidence, now_us):
             if rests_on_its_service(evidence, now_us):
                 try:
                     spool.write_properties(_Record(clocks.boot, "set").properties)
                 except RetryError as error:
-                    log.warning("not noted that the clock is set: %s", error)
+                    log.warning("could not record that the clock is set: %s", error)
             return None
-        after = max((epoch.epoch for epoch in spool.epochs()), default=0)
-        record = _Record(clocks.boot, "waits", after, (clocks.offset_us(),))
+        last_epoch = max((epoch.epoch for epoch in spool.epochs()), default=0)
+        record = _Record(clocks.boot, "waits", last_epoch, (clocks.offset_us(),))
     return None if record.state == "set" else ClockKeeper(spool, clocks, record, wait_s)
 
 
 class ClockKeeper:
-    """One agent's, used by the thread that has the spool."""
+    """The state machine described above. Use it only from the thread that owns the spool."""
 
     def __init__(self, spool: Spool, clocks: Clocks, record: _Record, wait_s: float) -> None:
         self._spool = spool
@@ -138,65 +148,63 @@ class ClockKeeper:
         self._record = record
         self._wait_s = wait_s
         self._is_noted = False
-        """Whether the spool has the record, which it must before it has rows with marks."""
+        """Whether the record is in the spool. It must be saved before any flagged rows are."""
         self._answered_at_s: float | None = None
         self._set_at_s: float | None = None
         self._look_at_s = float("-inf")
         self._looked_us = 0
-        """Time since the boot at the last look: if the clock was set, then after it."""
+        """The time since boot at the last check. Any new step of the clock happened after it."""
         self._stretches = [self._stretch(record.offsets_us[-1])] if record.set_offset_us is None else []
-        """What its clocks have said while this process runs, the latest first."""
+        """The ranges of times that the clock has shown while this process has been running, newest first."""
         self._places: list[tuple[int, int]] | None = None
-        """(epoch, seq) where correcting goes on."""
+        """For each epoch that remains to be corrected, the (epoch, seq) at which to continue."""
 
     def _stretch(self, offset_us: int, mark: str | None = None) -> Stretch:
-        """What a clock of this offset says from the last look on."""
+        """Return the open-ended range of times that a clock with this offset shows from the last check on."""
         if mark is None:
             mark = mark_of(self._record.boot, offset_us)
         return Stretch(mark, offset_us + self._looked_us - SLACK_US, (1 << 63) - 1)
 
-    # -- what others ask ---------------------------------------------------------------------------------------
-
     @property
     def kept_above(self) -> int:
-        """Epochs above this one are not to be sent yet."""
+        """Epochs above this number must not be sent yet."""
         return self._record.after_epoch if self._record.state in ("waits", "learned") else EPOCH_MAX
 
     @property
     def busy(self) -> bool:
-        """Whether the next turn has something to do at once."""
+        """Whether `step()` has work to do immediately."""
         return self._record.state == "learned"
 
     @property
     def state(self) -> str:
-        """See the module."""
+        """One of the states in the module's docstring."""
         return self._record.state
 
     @property
     def problem(self) -> str:
-        """What people have to know, nothing once the clock is set."""
+        """A warning for the operator, or an empty string once the clock is set."""
         if self._record.state == "waits":
             return (
-                "the clock of this device is not set; its rows wait for that, at most "
-                f"{self._wait_s:g} s (clock_wait_s) once a bridge answers"
+                "the clock of this device is not set; its rows are held back until it is, for at most "
+                f"{self._wait_s:g} s (clock_wait_s) after a bridge responds"
             )
         if self._record.state == "sent":
             return (
-                "the clock of this device is not set; its rows go out marked in unset_clock: give it a time server, or "
-                "set it; with clock_wait_s 0 it is taken as it is"
+                "the clock of this device is not set; its rows are sent flagged in unset_clock; configure a time "
+                "server or set the clock, or set clock_wait_s to 0 to trust it"
             )
         return ""
 
     def over(self, now_s: float) -> bool:
-        """Whether no keeper is needed any more."""
+        """Return True once the corrector is no longer needed."""
         return self._set_at_s is not None and now_s >= self._set_at_s + LATE_S
 
     # -- rows --------------------------------------------------------------------------------------------------
 
     def stamped(self, batch: NewBatch) -> NewBatch:
-        """`batch` with the rows marked that an unset clock has stamped; corrected at once when it is set now."""
+        """Return `batch` with the rows from an unset clock flagged, or corrected if the clock has been set since."""
         if not self._stretches:
-            return batch  # the clock was set before this process began
+            return batch  # The clock was set before this process started.
         record = self._record
         offset_us = record.offsets_us[-1] if record.set_offset_us is None else record.set_offset_us
         latest = replace(self._stretches[0], last_us=offset_us + self._clocks.since_boot_us() + SLACK_US)
@@ -207,11 +215,12 @@ class ClockKeeper:
             body = corrected(body, batch.rows, record.boot, record.set_offset_us)
         return replace(batch, body=body)
 
-    # -- turns -------------------------------------------------------------------------------------------------
-
     def turn(self, now_s: float, *, answered: bool) -> Place | None:
-        """Look at the clock and do the next thing; the place of a batch that this has appended. `answered`: whether a
-        bridge answers now. RetryError when the spool cannot be written now: call again."""
+        """Check the clock and take the next step. Return the position of the batch that this appended, if any.
+
+        `answered` is whether a bridge has responded on the current connection. Raise RetryError if the spool cannot be
+        written now; the call can be repeated.
+        """
         if not self._is_noted:
             self._remember(self._record.state)
         if self._record.state in ("waits", "sent"):
@@ -230,67 +239,77 @@ class ClockKeeper:
     def _remember(self, state: str, **changes: object) -> None:
         record = msgspec.structs.replace(self._record, state=state, **changes)
         self._spool.write_properties(record.properties)
-        self._record, self._is_noted = record, True
+        self._record = record
+        self._is_noted = True
 
     def _look(self, now_s: float) -> None:
-        """Whether the clock was set since the last look, rightly or to another wrong time. A step is seen at once; one
-        that nobody notices makes no row wrong, and is asked for now and then."""
+        """Detect whether the clock was set since the last check, either correctly or to another wrong time.
+
+        A step is detected on every call. Synchronization without a noticeable step makes no row wrong, so it is checked
+        only every SYNC_CHECK_INTERVAL_S.
+        """
         if self._record.set_offset_us is not None:
             return
-        since_boot_us, offset_us = self._clocks.since_boot_us(), self._clocks.offset_us()
-        known_us = self._record.offsets_us[-1]
-        stepped = abs(offset_us - known_us) > STEP_US
+        since_boot_us = self._clocks.since_boot_us()
+        offset_us = self._clocks.offset_us()
+        previous_offset_us = self._record.offsets_us[-1]
+        stepped = abs(offset_us - previous_offset_us) > STEP_US
         if not stepped:
-            offset_us = known_us
+            offset_us = previous_offset_us
             if now_s < self._look_at_s:
                 self._looked_us = since_boot_us
                 return
         self._look_at_s = now_s + LOOK_INTERVAL_S
-        found = is_set(self._clocks.evidence(stepped=stepped), self._clocks.time_us())
-        if found:
+        clock_is_set = is_set(self._clocks.evidence(stepped=stepped), self._clocks.time_us())
+        if clock_is_set:
             state = "learned" if self._record.state == "waits" else "sent"
             self._remember(state, set_offset_us=offset_us)
             crash_point("agent.clock.learned")
-            log.info("the clock is set now; it was off by %.1f s", (offset_us - known_us) / 1e6)
+            log.info("the clock is set now; it was off by %.1f s", (offset_us - previous_offset_us) / 1e6)
         elif stepped:
             offsets = (*self._record.offsets_us, offset_us)[-OFFSETS_MAX:]
             self._remember(self._record.state, offsets_us=offsets)
-        if found or stepped:
-            ended = replace(self._stretches[0], last_us=known_us + since_boot_us + SLACK_US)
-            latest = self._stretch(offset_us, "" if found else None)
+        if clock_is_set or stepped:
+            ended = replace(self._stretches[0], last_us=previous_offset_us + since_boot_us + SLACK_US)
+            latest = self._stretch(offset_us, "" if clock_is_set else None)
             self._stretches = [latest, ended, *self._stretches[1:]][: OFFSETS_MAX + 1]
         self._looked_us = since_boot_us
 
     def _correct(self, now_s: float) -> None:
-        """The next slice of what waited."""
+        """Correct the next slice of the held-back batches."""
         if self._places is None:
-            self._places = [(each.epoch, 1) for each in self._spool.epochs() if each.epoch > self._record.after_epoch]
+            self._places = [
+                (session.epoch, 1) for session in self._spool.epochs() if session.epoch > self._record.after_epoch
+            ]
         if not self._places:
             self._let_go()
             self._set_at_s = now_s
             return
         epoch, seq = self._places[0]
-        after = self._spool.unsent.change(epoch, seq, SLICE_BYTES, self._corrected)
-        if after is None:
+        next_seq = self._spool.unsent.change(epoch, seq, SLICE_BYTES, self._corrected)
+        if next_seq is None:
             self._places.pop(0)
         else:
-            self._places[0] = epoch, after
+            self._places[0] = epoch, next_seq
 
     def _let_go(self) -> None:
-        """All times are right. Epochs whose numbers tell wrong ones get others in the same transaction: the log might
-        take them for an old copy's."""
+        """Enter the state `set`, now that all timestamps are correct.
+
+        Epochs whose numbers contain a wrong time are renumbered in the same transaction. Otherwise deduplication might
+        mistake them for those of an old copy of the spool.
+        """
         record = msgspec.structs.replace(self._record, state="set")
         assert record.set_offset_us is not None, "it was learned"
-        waited = [each.epoch for each in self._spool.epochs() if each.epoch > record.after_epoch]
+        held_back_epochs = [session.epoch for session in self._spool.epochs() if session.epoch > record.after_epoch]
         try:
-            # All of them or none, so that they keep their order.
-            if waited and is_misdated(waited[0], record.set_offset_us / 1e6):
-                self._spool.unsent.renew(waited, record.properties)
+            # Renumber all epochs or none, so that they keep their order.
+            if held_back_epochs and is_misdated(held_back_epochs[0], record.set_offset_us / 1e6):
+                self._spool.unsent.renew(held_back_epochs, record.properties)
                 self._record = record
                 return
         except RetryError as error:
-            # A full disk has room again only when something was sent.
-            log.warning("what waited for the clock keeps its epoch: %s", error)
+            # Do not retry: a full disk gains space only after something has been sent.
+            log.warning("batches that waited for the clock could not be moved to a new epoch: %s", error)
         self._remember("set")
 
     def _corrected(self, header: wire.Header, body: bytes) -> bytes:
@@ -298,7 +317,9 @@ class ClockKeeper:
         return corrected(body, header.rows, self._record.boot, self._record.set_offset_us)
 
     def _tell(self, now_s: float) -> Place:
-        """By how much the times were wrong that were sent with marks, in the transaction that remembers it as told."""
+        """Append the `clock_corrections` rows for the flagged rows that were sent, and enter `set` in the same
+        transaction.
+        """
         record = msgspec.structs.replace(self._record, state="set")
         assert record.set_offset_us is not None, "it was learned"
         offsets = record.offsets_us
@@ -309,8 +330,9 @@ class ClockKeeper:
                 columns.integers("shift_us", [record.set_offset_us - offset_us for offset_us in offsets]),
             ]
         )
-        (answer,) = self._spool.append([NewBatch(CLOCK_CORRECTIONS, len(offsets), body, properties=record.properties)])
-        if isinstance(answer, EdgewaterError):
-            raise answer
-        self._record, self._set_at_s = record, now_s
-        return answer
+        (result,) = self._spool.append([NewBatch(CLOCK_CORRECTIONS, len(offsets), body, properties=record.properties)])
+        if isinstance(result, EdgewaterError):
+            raise result
+        self._record = record
+        self._set_at_s = now_s
+        return result

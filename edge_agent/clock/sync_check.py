@@ -1,8 +1,10 @@
-"""Whether a device's clock is set, from what the machine says of it.
+"""Decide whether a device's clock is set.
 
-Without a reason to doubt it a clock is taken as set, so that containers, desktops and closed sites, where nobody says
-"synchronised", go on as ever. The reasons are two: a time before this program was written, and a time service that has
-not set the clock since the boot of a machine without a clock of its own that goes on while it is off.
+A clock is trusted unless there is a reason to doubt it, so that containers, desktops and offline sites work although
+nothing there reports "synchronized". There are two such reasons:
+
+- The time is earlier than this program was written.
+- The machine has no working battery-backed clock (RTC), and its time service has not synchronized since boot.
 """
 
 from __future__ import annotations
@@ -15,13 +17,19 @@ from edgewater.protocol.names import epoch_created_s
 __all__ = ["EARLIEST_US", "Evidence", "is_misdated", "is_set", "rests_on_its_service"]
 
 EARLIEST_US = 1_735_689_600_000_000
-"""2025-01-01 UTC: no device has run this program earlier."""
+"""2025-01-01 UTC. No device ran this program before then."""
 
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """What a machine says of its clock. `battery_us`: what its clock with a battery says, None: it has none.
-    `stepped`: somebody set the clock while the agent watched."""
+    """The facts about a machine's clock.
+
+    Attributes:
+        service: Whether a time service is running.
+        synchronised: Whether that service has synchronized the clock.
+        battery_us: The time of the battery-backed clock, or None if there is none.
+        stepped: Whether the clock was set while the agent was running.
+    """
 
     service: bool = False
     synchronised: bool = False
@@ -30,18 +38,21 @@ class Evidence:
 
 
 def is_set(evidence: Evidence, now_us: int) -> bool:
-    """Whether a clock that says `now_us` (microseconds since 1970 UTC) can be believed."""
+    """Return True if a clock that shows `now_us` (microseconds since 1970 UTC) can be trusted."""
     if now_us < EARLIEST_US:
         return False
-    went_on = evidence.battery_us is not None and evidence.battery_us >= EARLIEST_US
-    return evidence.synchronised or evidence.stepped or went_on or not evidence.service
+    has_working_rtc = evidence.battery_us is not None and evidence.battery_us >= EARLIEST_US
+    return evidence.synchronised or evidence.stepped or has_working_rtc or not evidence.service
 
 
 def rests_on_its_service(evidence: Evidence, now_us: int) -> bool:
-    """Whether a clock is set only because somebody set it since the boot; a later look may not see that any more."""
+    """Return True if the clock is trusted only because it was set after boot.
+
+    A later check may not see that evidence.
+    """
     return is_set(evidence, now_us) and not is_set(Evidence(evidence.service, battery_us=evidence.battery_us), now_us)
 
 
 def is_misdated(epoch: int, began_s: float) -> bool:
-    """Whether the number of an epoch that was made after `began_s` tells a time long before."""
+    """Return True if an epoch that was created after `began_s` has a number with a much earlier time."""
     return epoch_created_s(epoch) < began_s - limits.EPOCH_EARLY_S

@@ -1,7 +1,7 @@
-"""What a Linux machine says of its clock: kernel, time service, and the clock with a battery, where there is one.
+"""Read the state of a Linux machine's clock from the kernel, the time service and the battery-backed clock (RTC).
 
-**Delivery**: reads only; what cannot be read counts as not there. **Bounds**: some small files and one system call,
-asked for at start, and then only while the clock is not set.
+This module only reads, and treats anything unreadable as absent. A check costs a few small files and one system call.
+It runs at startup, and after that only while the clock is not set.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from .sync_check import Evidence
 __all__ = ["Machine", "boot_of"]
 
 _SERVICES = ("run/systemd/timesync", "run/chrony", "run/ntpd.pid", "run/openntpd.sock")
-"""What systemd-timesyncd, chrony, ntpd and OpenNTPD have there while they run."""
+"""The paths that exist while systemd-timesyncd, chrony, ntpd or OpenNTPD is running."""
 _SYNCHRONISED = "run/systemd/timesync/synchronized"
 _BATTERY = "sys/class/rtc/rtc0/since_epoch"
 _BOOT = "proc/sys/kernel/random/boot_id"
 _BOOT_CHARACTERS = 8
 _TIME_ERROR = 5
 _TIMEX_BYTES = 256
-"""`struct timex` has 208 bytes on 64 bits; zeros ask for nothing to be changed."""
+"""`struct timex` has 208 bytes on 64-bit systems. A zeroed struct makes the call read-only."""
 _EXACT_NS = 100_000
 _TRIES = 50
 
@@ -34,48 +34,48 @@ def _text(path: Path) -> str:
 
 
 def boot_of(root: Path = Path("/")) -> str:
-    """A text that differs from boot to boot of the machine."""
+    """Return a short string that is different for each boot of the machine."""
     return _text(root / _BOOT).replace("-", "")[:_BOOT_CHARACTERS] or "unknown"
 
 
 def _kernel_synchronised() -> bool:
-    """What adjtimex(2) answers: a clock that nobody keeps is TIME_ERROR; -1 where a container may not ask."""
-    import ctypes  # 1 MB, for devices that need it
+    """Query adjtimex(2). It returns TIME_ERROR for an unsynchronized clock, and -1 if a container forbids the call."""
+    import ctypes  # This costs 1 MB, so it is imported only when needed.
 
-    answer: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
-    return answer not in (_TIME_ERROR, -1)
+    clock_state: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
+    return clock_state not in (_TIME_ERROR, -1)
 
 
 class Machine:
-    """This machine; `root` is another folder than / in tests."""
+    """The clocks of this machine. Tests pass a `root` other than /."""
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = root
         self.boot = boot_of(root)
 
     def time_us(self) -> int:
-        """What the clock says, in microseconds since 1970 UTC."""
+        """Return the wall-clock time in microseconds since 1970 UTC."""
         return time.time_ns() // 1000
 
     def since_boot_us(self) -> int:
-        """Microseconds since the boot, sleep included; nothing sets this one."""
+        """Return the microseconds since boot, including suspend. This clock cannot be set."""
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
 
     def offset_us(self) -> int:
-        """What the clock says less the time since the boot: changes only when somebody sets the clock."""
-        found = []
+        """Return the wall-clock time minus the time since boot. It changes only when the clock is set."""
+        samples = []
         for _ in range(_TRIES):
             before = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-            said = time.time_ns()
+            wall_ns = time.time_ns()
             after = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-            found.append((after - before, said - (before + after) // 2))
+            samples.append((after - before, wall_ns - (before + after) // 2))
             if after - before <= _EXACT_NS:
                 break
-        # Other processes ran in between: the shortest look is the most exact.
-        return min(found)[1] // 1000
+        # The process may be preempted between the reads, so the quickest sample is the most accurate.
+        return min(samples)[1] // 1000
 
     def evidence(self, *, stepped: bool = False) -> Evidence:
-        """What there is to judge by."""
+        """Return the evidence on whether the clock is set."""
         battery = _text(self._root / _BATTERY)
         service = any((self._root / path).exists() for path in _SERVICES)
         synchronised = service and ((self._root / _SYNCHRONISED).exists() or _kernel_synchronised())

@@ -1,1 +1,1 @@
-"""The device's certificate: got for a token, renewed before it ends."""
+"""Obtain the device's client certificate with a token, and renew it before it expires."""

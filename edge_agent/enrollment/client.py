@@ -1,17 +1,22 @@
-"""How a device or service gets its certificate, and how it keeps one.
+"""The CA's client, with which a device or service obtains and renews its certificate.
 
-    enroll  1. a key is made, and kept in `next/`, before anybody is asked: the same token works again after a crash
-            2. the CA is asked who it is; what has the token's fingerprint is trusted, and nothing else
-            3. over a connection that it vouches for, the token's secret buys a certificate for the key
-            4. key and certificate take their place in the folder together (`edgewater/tls/identity_files.py`)
-    join    the same with a line that is good for several devices; who is in already goes on
-    renew   the present certificate, shown to the CA, is all that is needed; the key stays
+`enroll` takes four steps:
 
-The broker and other servers have certificates of the same CA, often for the same host. So a request is sent only to a
-server whose certificate has the name `service:ca`.
+1. Generate a key and save it in `next/` before any request, so that the same token works again after a crash.
+2. Fetch the CA's certificates, and trust only the one that has the token's fingerprint.
+3. Over a connection verified with that certificate, exchange the token's secret for a client certificate.
+4. Install the key and the certificate together (`edgewater/tls/identity_files.py`).
 
-**Delivery**: broken off anywhere, the folder has the old client certificate or the new one, and the same call may be
-repeated. **Bounds**: ANSWER_BYTES_MAX an answer, TIMEOUT_S for each step of the network.
+`join` does the same with a token that is valid for several devices, and skips it for a device that has already joined.
+`renew` authenticates with the current certificate and keeps the key.
+
+The broker and other servers have certificates from the same CA, often for the same host. So credentials are sent only
+to a server whose certificate has the name `service:ca`.
+
+Guarantees: after an interruption at any point, the folder has either the old or the new certificate, and the call can
+be repeated.
+
+Limits: a response has at most ANSWER_BYTES_MAX bytes, and each network operation times out after TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -57,8 +62,10 @@ log = logging.getLogger("edgewater.identity")
 
 
 def enroll(text: str, directory: Path) -> Holder:
-    """Make `directory` the client certificate that the token `text` allows. StopError says what a person has to do,
-    RetryError that the same token may be tried again."""
+    """Obtain the client certificate that the token `text` allows, and store it in `directory`.
+
+    Raise StopError if the user must fix something, and RetryError if the same token can be tried again.
+    """
     try:
         token = Token.read(text)
         text = token.text()
@@ -67,46 +74,47 @@ def enroll(text: str, directory: Path) -> Holder:
     adopt(directory)
     origin = _origin(token.url, text)
     if _text(directory / RENEWAL) == origin:
-        # An earlier call with this token has done it, and was perhaps broken off before it could say so.
+        # An earlier call with this token succeeded, but may have been interrupted before it returned.
         return holder_of(directory)
     return _enroll(token, directory, origin)
 
 
 def _origin(url: str, secret: str) -> str:
-    """What the file for renewals says."""
+    """Return the contents of the renewal file: the CA's URL and a hash of the token."""
     return f"{url}\ntoken {hashlib.sha256(secret.encode()).hexdigest()}\n"
 
 
 def join(joining: Joining, directory: Path, device: str) -> Holder:
-    """Make `directory` the client certificate of `device` at the CA of `joining`, where it is none of that yet. Errors
-    as in `enroll`."""
+    """Enroll `device` with a join token, unless `directory` has a valid certificate from that CA. Errors are as for
+    `enroll`.
+    """
     adopt(directory)
     token = joining.token
     origin = _origin(token.url, token.secret.hex())
     if _is_in(joining, directory, origin):
-        # The server may have another address since.
+        # The server's address may have changed.
         replace_file(directory / RENEWAL, origin)
         return holder_of(directory)
     return _enroll(token, directory, origin, device)
 
 
 def _is_in(joining: Joining, directory: Path, origin: str) -> bool:
-    """Whether the certificate there is of this CA, and may go on."""
-    before = _text(directory / RENEWAL)
+    """Return True if `directory` has a certificate from this CA that is still usable."""
+    stored_origin = _text(directory / RENEWAL)
     try:
-        if not before or time.time() >= holder_of(directory).until_s:
+        if not stored_origin or time.time() >= holder_of(directory).until_s:
             return False
     except SettingsError:
         return False
-    if before.splitlines()[1:] == origin.splitlines()[1:]:
+    if stored_origin.splitlines()[1:] == origin.splitlines()[1:]:
         return True
     if not any(_is_named(pem, joining.token) for pem in _certificates(_text(directory / AUTHORITIES))):
         return False
-    # Another line of the same CA: it may be there because the former certificate was revoked.
+    # This is a new token from the same CA, perhaps because the old certificate was revoked. Ask the CA.
     try:
         _take(_ask_what_is_new(directory, joining.token.url), directory)
     except StopError as error:
-        log.warning("%s; joining anew", error)
+        log.warning("%s; joining again", error)
         return False
     except RetryError as error:
         log.warning("%s", error)
@@ -114,23 +122,25 @@ def _is_in(joining: Joining, directory: Path, origin: str) -> bool:
 
 
 def _enroll(token: Token, directory: Path, origin: str, device: str = "") -> Holder:
-    waiting = make_next(directory)
-    if not (waiting / KEY).exists():
-        replace_file(waiting / KEY, make_key())
-    request = make_request(waiting / KEY)
+    staging = make_next(directory)
+    if not (staging / KEY).exists():
+        replace_file(staging / KEY, make_key())
+    request = make_request(staging / KEY)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=_vouched(token))
     granted = _ask(context, token.url, "/enrol", encode(Enrol(token.secret, request, device)))
     for name, content in ((REVOKED, granted.revoked), (AUTHORITIES, granted.authorities), (RENEWAL, origin)):
-        replace_file(waiting / name, content)
-    replace_file(waiting / CERTIFICATE, granted.certificate, check=lambda path: _fits(path, waiting / KEY))
+        replace_file(staging / name, content)
+    replace_file(staging / CERTIFICATE, granted.certificate, check=lambda path: _fits(path, staging / KEY))
     adopt(directory)
     return holder_of(directory)
 
 
 def renew(directory: Path) -> Holder:
-    """Fetch what is new for the client certificate in `directory`. RetryError: later again; StopError: a person has to
-    act."""
+    """Fetch the current revocation list and CA certificates, and a new client certificate if one is due.
+
+    Raise RetryError if the call should be repeated later, and StopError if the user must fix something.
+    """
     holder = holder_of(directory)
     if time.time() >= holder.until_s:
         raise StopError(expired(holder, directory))
@@ -139,7 +149,7 @@ def renew(directory: Path) -> Holder:
         raise StopError(f"{directory / RENEWAL} is missing or empty; write the authority's URL into it")
     url = lines[0]
     if _take(_ask_what_is_new(directory, url), directory):
-        # Asked once more, the authority knows that the new certificate works and the new authorities are trusted.
+        # A second request shows the CA that the new certificate works and that the new CA certificates are trusted.
         _take(_ask_what_is_new(directory, url), directory)
     return holder_of(directory)
 
@@ -149,41 +159,41 @@ def _text(path: Path) -> str:
 
 
 def _ask_what_is_new(directory: Path, url: str) -> Granted:
-    trusts = digest_of((directory / AUTHORITIES).read_text("utf-8"))
-    return _ask(client_context(directory), url, "/renew", encode(Renew(trusts)))
+    trusted_digest = digest_of((directory / AUTHORITIES).read_text("utf-8"))
+    return _ask(client_context(directory), url, "/renew", encode(Renew(trusted_digest)))
 
 
 def expired(holder: Holder, directory: Path) -> str:
-    """What to do when it is too late to renew."""
+    """Return the error message for a certificate that can no longer be renewed."""
     return (
-        f"the certificate of {holder.name} was good until {moment(holder.until_s)}, and this machine's clock says "
+        f"the certificate of {holder.name} expired on {moment(holder.until_s)}, and this machine's clock says "
         f"{moment(time.time())}; if that is right, make a token with `edgewater enroll {holder.name}` where the "
         f"authority is, and run `edgewater agent enroll TOKEN --identity {directory}` here"
     )
 
 
 def _take(granted: Granted, directory: Path) -> bool:
-    """Write what is new; whether anything is."""
-    new = [
+    """Write the files from a renewal response, and return True if any of them changed."""
+    changed = [
         replace_file(directory / REVOKED, granted.revoked),
         replace_file(directory / AUTHORITIES, granted.authorities),
     ]
     if granted.certificate:
-        new.append(
+        changed.append(
             replace_file(directory / CERTIFICATE, granted.certificate, check=lambda path: _fits(path, directory / KEY))
         )
-    return any(new)
+    return any(changed)
 
 
 def _fits(certificate: Path, key: Path) -> None:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(certificate, key)
     except ssl.SSLError:
-        raise StopError(f"the authority sent a certificate that does not fit {key}; please report this") from None
+        raise StopError(f"the authority sent a certificate that does not match {key}; please report this") from None
 
 
 def _vouched(token: Token) -> str:
-    """The CA's certificate, by the fingerprint in the token: the connection itself proves nothing yet."""
+    """Return the CA certificate that has the token's fingerprint. The connection itself cannot be verified yet."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -191,8 +201,8 @@ def _vouched(token: Token) -> str:
         if _is_named(pem, token):
             return pem
     raise StopError(
-        f"{token.url} is not the authority that made this token; somebody may be in between, or it has changed since: "
-        "make another token"
+        f"{token.url} is not the authority that made this token; the connection may be intercepted, or the CA has "
+        "changed: create a new token"
     )
 
 
@@ -201,7 +211,7 @@ def _certificates(text: str) -> list[str]:
 
 
 def _is_named(pem: str, token: Token) -> bool:
-    """Whether the token has this certificate's fingerprint, or the beginning of it."""
+    """Return True if the token has this certificate's fingerprint or a prefix of it."""
     try:
         return fingerprint_of(ssl.PEM_cert_to_DER_cert(pem)).startswith(token.fingerprint)
     except ValueError:
@@ -209,7 +219,7 @@ def _is_named(pem: str, token: Token) -> bool:
 
 
 def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> Granted:
-    """POST `body`, or GET when there is none."""
+    """POST `body` to the CA, or send a GET if it is None, and return the decoded response."""
     host, port = host_and_port(url)
     connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=context)
     try:

@@ -1,4 +1,4 @@
-"""`--join`: from the line that `edgewater up --host` printed to an agent that knows its broker and who it is."""
+"""Implement `--join`: turn the line that `edgewater up --host` prints into a broker URL and a client certificate."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from .client import join
 __all__ = ["joined", "read_line"]
 
 _FOLDER = "identity"
-"""Of the certificate, beside the spool."""
+"""The default folder for the certificate, inside the spool's folder."""
 
 
 def read_line(text: str) -> Joining:
-    """The line's parts; SettingsError when it is not whole."""
+    """Parse a join line. Raise SettingsError if it is incomplete or malformed."""
     try:
         return Joining.read(text)
     except DecodeError as error:
@@ -27,8 +27,10 @@ def read_line(text: str) -> Joining:
 
 
 def joined(settings: AgentSettings) -> AgentSettings:
-    """The settings with broker and certificate in the place of `join`; the certificate is got where there is none.
-    Errors as in `enroll`."""
+    """Return the settings with `join` replaced by `mqtt` and `identity`, enrolling the device if necessary.
+
+    Errors are as for `client.enroll`.
+    """
     if not settings.join:
         return settings
     if settings.mqtt != MQTT_URL_DEFAULT:

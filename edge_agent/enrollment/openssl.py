@@ -1,9 +1,11 @@
-"""Key and signing request of a device, made by the system's `openssl` program.
+"""Generate a device's EC P-256 key and certificate signing request with the system's `openssl` program.
 
-The standard library cannot make them, and a package that can would double the size of the device's install.
+The standard library cannot do this, and a package that can would double the size of the device's installation.
 
-**Delivery**: the key goes from openssl through a pipe into a file of mode 0600; it is never an argument, and never in
-an error. **Bounds**: EC P-256; TIMEOUT_S for each call.
+Guarantees: the key travels from openssl through a pipe into a file with mode 0600. It never appears in an argument or
+an error message.
+
+Limits: each call times out after TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -19,18 +21,18 @@ TIMEOUT_S = 60.0
 
 
 def make_key() -> str:
-    """A private key (PEM)."""
+    """Return a new private key in PEM format."""
     return _openssl("genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256")
 
 
 def make_request(key: Path) -> str:
-    """A request (PKCS #10, PEM) to sign the public half of `key`. The CA knows the name from the token."""
+    """Return a PKCS #10 request for `key` in PEM format. The CA takes the device's name from the token."""
     return _openssl("req", "-new", "-key", str(key), "-subj", "/CN=edgewater")
 
 
 def _openssl(*arguments: str) -> str:
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             ["openssl", *arguments],
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -44,6 +46,6 @@ def _openssl(*arguments: str) -> str:
         raise StopError(
             f"openssl {arguments[0]} did not end within {TIMEOUT_S:g} s; is this machine overloaded?"
         ) from None
-    if done.returncode != 0 or "-----BEGIN" not in done.stdout:
-        raise StopError(f"openssl {arguments[0]} failed: {done.stderr.strip()[-500:]}")
-    return done.stdout
+    if result.returncode != 0 or "-----BEGIN" not in result.stdout:
+        raise StopError(f"openssl {arguments[0]} failed: {result.stderr.strip()[-500:]}")
+    return result.stdout

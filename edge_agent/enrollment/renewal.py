@@ -1,11 +1,12 @@
-"""Keeps an agent's client certificate fresh while it runs: asks the CA in a thread, and notices what has changed.
+"""Renew a running agent's client certificate in a background thread, and detect when its files change.
 
-It asks soon after the start, then once a day, or each tenth of a certificate's life where that is shorter, and at two
-thirds of that life, when the CA gives a new one. After a failure it asks again with back-off, and soon when the
-agent has no connection: the broker may have the certificate of a new CA, or this client certificate may be revoked.
+The CA is contacted soon after startup, and then once a day or every tenth of the certificate's lifetime, whichever is
+shorter. It is also contacted at two thirds of the lifetime, when it issues a new certificate. Failures are retried with
+backoff. The CA is contacted sooner while the agent is disconnected, because the broker may have switched to a new CA or
+this certificate may have been revoked.
 
-**Bounds**: one thread, for as long as one renewal takes; a pause of at most a day; an alarm from ALARM_AT of a
-certificate's life on, while it is not renewed.
+Limits: there is at most one thread, for the duration of one renewal. A service alert is raised once ALERT_AT of the
+lifetime has passed without a renewal.
 """
 
 from __future__ import annotations
@@ -38,12 +39,12 @@ log = logging.getLogger("edgewater.identity")
 
 
 class IdentityUpkeep:
-    """Of the client certificate in `directory`; `poll` it often, from one thread."""
+    """Keeps the client certificate in `directory` current. Call `poll()` often, always from the same thread."""
 
     def __init__(
         self, directory: Path, clock: Clock, generator: random.Random, renew: Callable[[Path], Holder] = renew
     ) -> None:
-        """SettingsError when there is no identity."""
+        """Raise SettingsError if `directory` has no certificate."""
         self._directory = directory
         self._clock = clock
         self._random = generator
@@ -57,22 +58,24 @@ class IdentityUpkeep:
         self._refused = False
         self._renamed = ""
         self.last_error = ""
-        # Not all at once, after a power cut for instance.
+        # The jitter keeps devices from contacting the CA all at once, for example after a power failure.
         self._next_at_s = clock.monotonic_s() + generator.uniform(0, min(_FIRST_MAX_S, self._interval_s()))
 
     def _interval_s(self) -> float:
         return min(INTERVAL_S, (self.holder.until_s - self.holder.from_s) / 10)
 
     def _pause_s(self) -> float:
-        """The longest until the next time."""
+        """Return the longest allowed delay before the next attempt."""
         return self._interval_s() if self._connected else min(_UNCONNECTED_S, self._interval_s())
 
     def poll(self, connected: bool) -> bool:
-        """Do what is due; whether the client certificate is another one since the last call. `connected`: to a
-        broker."""
+        """Start a renewal if one is due, and return True if the certificate has changed since the last call.
+
+        `connected` is whether the agent is connected to a broker.
+        """
         now_s = self._clock.monotonic_s()
         if self._connected and not connected:
-            # Of all that lost the same broker, few at once.
+            # The jitter spreads out the devices that lost the same broker.
             self._next_at_s = min(self._next_at_s, now_s + self._random.uniform(0, min(_FIRST_MAX_S, self._pause_s())))
         self._connected = connected
         if self._thread is not None and not self._thread.is_alive():
@@ -89,15 +92,15 @@ class IdentityUpkeep:
             self._found = None
         except EdgewaterError as error:
             self._found = error
-        except Exception as error:  # noqa: BLE001 - told as any other; the agent goes on
+        except Exception as error:  # noqa: BLE001 - reported like any other failure, so the agent keeps running
             self._found = RetryError(f"{type(error).__name__}: {error}")
 
-    def _judge(self, found: EdgewaterError | None, now_s: float) -> None:
-        """Plan the next time."""
-        error = "" if found is None else str(found)
+    def _judge(self, failure: EdgewaterError | None, now_s: float) -> None:
+        error = "" if failure is None else str(failure)
         if error and error != self.last_error:
             log.warning("the identity is not renewed: %s", error)
-        self.last_error, self._refused = error, isinstance(found, StopError)
+        self.last_error = error
+        self._refused = isinstance(failure, StopError)
         longest_s = self._pause_s()
         if error:
             self._failures += 1
@@ -109,27 +112,30 @@ class IdentityUpkeep:
         self._next_at_s = now_s + (min(longest_s, left_s) if left_s > 0 else longest_s)
 
     def _look(self, now_s: float) -> bool:
-        """Read the files anew when they have changed."""
+        """Reload the certificate if its files have changed. Return True if it is a new one for the same name."""
         stamp = stamp_of(self._directory)
         if stamp == self._stamp:
             return False
         self._stamp = stamp
         try:
-            found = holder_of(self._directory)
+            holder = holder_of(self._directory)
         except EdgewaterError as error:
             self.last_error = str(error)
             return False
-        self._renamed = found.name if found.name != self.holder.name else ""
-        if self._renamed or found == self.holder:
+        self._renamed = holder.name if holder.name != self.holder.name else ""
+        if self._renamed or holder == self.holder:
             return False
-        log.info("the certificate of %s is good until %s", found.name, moment(found.until_s))
-        self.holder, self.last_error, self._refused, self._failures = found, "", False, 0
+        log.info("the certificate of %s is valid until %s", holder.name, moment(holder.until_s))
+        self.holder = holder
+        self.last_error = ""
+        self._refused = False
+        self._failures = 0
         self._next_at_s = min(self._next_at_s, now_s + self._interval_s())
         return True
 
     @property
     def problem(self) -> str:
-        """What a person has to know, or nothing."""
+        """A warning for the operator, or an empty string."""
         now_s = self._clock.time_us() / 1e6
         if self._renamed:
             return f"{self._directory} is the identity of {self._renamed} now; start the agent again"
@@ -139,11 +145,13 @@ class IdentityUpkeep:
             return self.last_error
         if now_s < self.holder.at(ALARM_AT):
             return ""
-        why = self.last_error or "the authority gave no new one yet"
-        return f"the certificate of {self.holder.name} ends on {moment(self.holder.until_s)} and is not renewed: {why}"
+        reason = self.last_error or "the CA has not issued a new one yet"
+        return (
+            f"the certificate of {self.holder.name} ends on {moment(self.holder.until_s)} and is not renewed: {reason}"
+        )
 
     def status(self) -> dict[str, Any]:
-        """For the status file; times in Unix seconds."""
+        """Return the fields for the status file. Times are in Unix seconds."""
         return {
             "name": self.holder.name,
             "expires_at": self.holder.until_s,

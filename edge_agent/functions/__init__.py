@@ -1,11 +1,14 @@
-"""Functions: user code on a device, each in a process of its own.
+"""Run the user's functions on a device, each in its own process.
 
-`api.py` is what a function file imports, `loader.py` runs the file, `function_calls.py` calls one function,
-`returned_rows.py`, `table_rows.py` and `cell.py` make batches of what it returns; the test kit `edge_agent/testing.py`
-uses those too. `child.py` is the process that runs one function, `supervisor.py` and `process.py` the agent's side of
-it, `mailbox.py` what waits for it, `process_frames.py` what the two say to each other, `host.py` the function that
-comes with Edgewater.
+- `api.py` has the decorators that a function file imports, and `host.py` is the built-in function.
+- `loader.py` loads a file, and `invocation.py` calls one function. `readings_collector.py`, `table_collector.py` and
+  `value_conversion.py` turn return values into batches. `edge_agent/testing.py` uses these modules too.
+- `child_main.py` is the main loop of a function's process, which `fork_server.py` forks.
+- `supervisor.py` and `process_handle.py` are the agent's side of those processes. `mailbox.py` queues their input, and
+  `ipc_messages.py` defines the protocol between the two sides.
+- The `http_*.py` modules serve WSGI apps.
 
-**Delivery**: a function's process holds rows for a moment only; what the spool has accepted is promised, nothing else.
-**Bounds**: at most eight batches of a function wait for the spool; then the function waits.
+Guarantees: a function's process buffers rows only briefly. Rows are durable only once the spool has accepted them.
+
+Limits: a function blocks when eight of its batches for one stream are waiting for the spool.
 """

@@ -1,24 +1,14 @@
-"""What the author of a function uses: a trigger as decorator, and a type for those who make many rows at once.
+"""The API for function authors: the trigger decorators, `Message`, and `readings()` for bulk data.
 
-    @every(0.5)
-    def tank():
-        return {"level_m": 1.25}
+`readings_collector.py` lists what a function may return. In the tables, a function is identified by its name in the
+module, and its version is the digest of its file.
 
-    @on_topic("sensors/+/temperature")
-    def temperature(message):
-        return {message.topic.split("/")[1]: float(message.text())}
+Guarantees: an invalid value is dropped, logged and counted, and the call's other values are sent. Messages and the rows
+of other functions are delivered at most once, so they are not redelivered after a failure or crash.
 
-    @on_stream("readings", stream="alarms")
-    def watch(rows):
-        return [{"name": row["name"], "value": row["value"]} for row in rows if row["value"] > 90]
-
-`returned_rows.py` says what a function may return. Its name in the tables is its name in the module; its version is the
-digest of its file.
-
-**Delivery**: a value that cannot be taken is left out, told and counted; the others of the call are sent. A message, or
-the rows of another function, are given to a function at most once: not again after it failed or crashed.
-**Bounds**: an interval of 1 ms to a day; messages wait as `mailbox.py` says; rows and bytes as in
-`edgewater/limits.py`."""
+Limits: intervals range from 1 ms to one day. See `mailbox.py` for queued messages, and `edgewater/limits.py` for rows
+and bytes.
+"""
 
 from __future__ import annotations
 
@@ -40,15 +30,17 @@ INTERVAL_MAX_S = 86_400.0
 _CODE_TYPES = "Bhi"
 _ATTRIBUTE = "__edgewater__"
 _VARIABLE_ARGUMENTS = 0x04
-"""CO_VARARGS of a code object: the function has `*arguments`."""
+"""The flag of a code object whose function takes `*args`."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True, slots=True)
 class Declaration:
-    """When to call a function, and where its rows go: one of `interval_s`, `topic` (a filter), `reads` (a stream) and
-    `http` (it is a WSGI application) is given."""
+    """A function's trigger and its output stream.
+
+    Exactly one trigger is set: `interval_s`, `topic` (an MQTT filter), `reads` (a stream) or `http` (a WSGI app).
+    """
 
     stream: str = READINGS
     interval_s: float = 0.0
@@ -58,7 +50,7 @@ class Declaration:
 
     @property
     def trigger(self) -> str:
-        """As its author wrote it, without the stream it writes."""
+        """The trigger as it is written in the source, without the output stream."""
         if self.http:
             return "HTTP"
         if self.topic:
@@ -68,8 +60,22 @@ class Declaration:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """An MQTT message; `time_us` is when the agent received it, in microseconds since 1970-01-01 UTC. `retained`: the
-    broker had kept it, so it tells a state and may be old."""
+    """An MQTT message, as passed to an `on_topic` function.
+
+    Attributes:
+        topic: The topic on which the message was published.
+        payload: The raw payload.
+        time_us: When the agent received the message, in microseconds since 1970-01-01 UTC.
+        retained: True if the broker had retained the message, which then describes a state and may be old.
+
+    Example:
+        >>> from edgewater import Message
+        >>> message = Message("doors/front", b'{"open": true}', time_us=0)
+        >>> message.text()
+        '{"open": true}'
+        >>> message.json()
+        {'open': True}
+    """
 
     topic: str
     payload: bytes
@@ -77,7 +83,7 @@ class Message:
     retained: bool = False
 
     def text(self) -> str:
-        """The payload as text. RejectError when it is not UTF-8."""
+        """Return the payload as a string. Raise RejectError if it is not valid UTF-8."""
         try:
             return self.payload.decode()
         except UnicodeDecodeError as error:
@@ -86,7 +92,7 @@ class Message:
             ) from None
 
     def json(self) -> Any:
-        """The payload as JSON: a dict, list, text, number, bool or None. RejectError when it is not JSON."""
+        """Return the payload parsed as JSON. Raise RejectError if it is not valid JSON."""
         import json
 
         try:
@@ -97,7 +103,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class Readings:
-    """Rows as columns: row i is (ts[i], names[codes[i]], values[i]); made by `readings`."""
+    """Readings in columnar form, created by `readings()`. Row i is `(ts[i], names[codes[i]], values[i])`."""
 
     ts: array[int]
     names: tuple[str, ...]
@@ -106,9 +112,25 @@ class Readings:
 
 
 def every(seconds: float, stream: str = READINGS) -> Callable[[F], F]:
-    """Call the decorated function each `seconds` (0.001 to 86,400), and send its rows to `stream`.
+    """Return a decorator that makes the agent call a function periodically, without arguments.
 
-    Calls never overlap: while one takes longer than `seconds`, the calls it delays are left out and counted.
+    Calls never overlap. If a call takes longer than the interval, the calls that it delays are skipped and counted.
+
+    Args:
+        seconds: The interval, from 0.001 to 86,400.
+        stream: The stream that receives the function's rows.
+
+    Raises:
+        RejectError: The interval or the stream name is invalid, or the decorated object is not a function, requires
+        arguments or already has a trigger.
+
+    Example:
+        >>> from edgewater import every
+        >>> @every(0.5)
+        ... def tank():
+        ...     return {"level_m": 1.25}
+        >>> tank()  # It is still an ordinary function.
+        {'level_m': 1.25}
     """
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)):
         raise RejectError(f"every({quoted(seconds)}): give a number of seconds, as @every(10)")
@@ -118,23 +140,58 @@ def every(seconds: float, stream: str = READINGS) -> Callable[[F], F]:
 
 
 def on_topic(topic: str, stream: str = READINGS) -> Callable[[F], F]:
-    """Call the decorated function with a `Message` for each MQTT message on `topic` (a filter with `+` and `#`) at the
-    agent's own broker, and send its rows to `stream`."""
+    """Return a decorator that makes the agent call a function with a `Message` for each matching MQTT message.
+
+    The agent subscribes on the broker that it sends to. Each message is delivered at most once.
+
+    Args:
+        topic: An MQTT topic filter, which may contain `+` and `#`. It must name at least one level, and must not start
+        with `edgewater/` or `$share/`.
+        stream: The stream that receives the function's rows.
+
+    Raises:
+        RejectError: The filter or the stream name is invalid, or the decorated object is not a function, cannot be
+        called with one argument or already has a trigger.
+
+    Example:
+        >>> from edgewater import Message, on_topic
+        >>> @on_topic("sensors/+/temperature")
+        ... def temperature(message):
+        ...     return {message.topic.split("/")[1]: float(message.text())}
+        >>> temperature(Message("sensors/kitchen/temperature", b"21.5", time_us=0))
+        {'kitchen': 21.5}
+    """
     return _declared(Declaration(_checked_stream(stream), topic=check_filter(topic)), arguments=1)
 
 
 def on_stream(reads: str, stream: str = READINGS) -> Callable[[F], F]:
-    """Call the decorated function with the rows of each batch that another function of this device put into the stream
-    `reads`, once the spool has accepted it, and send its rows to `stream`, another one.
+    """Return a decorator that makes the agent call a function with the rows of other functions on this device.
 
-    The rows are a list of dicts: `ts` (whole microseconds since 1970-01-01 UTC) and the columns of the stream.
+    The function is called at most once per batch, after the spool has accepted the batch. It receives a list of dicts,
+    each with `ts` (integer microseconds since 1970-01-01 UTC) and the stream's columns.
+
+    Args:
+        reads: The stream to read.
+        stream: The stream that receives the function's rows. It must differ from `reads`.
+
+    Raises:
+        RejectError: A stream name is invalid, both streams are the same, or the decorated object is not a function,
+        cannot be called with one argument or already has a trigger.
+
+    Example:
+        >>> from edgewater import on_stream
+        >>> @on_stream("readings", stream="overheating")
+        ... def watch(rows):
+        ...     return [{"name": row["name"], "value": row["value"]} for row in rows if row["value"] > 90]
+        >>> watch([{"ts": 0, "name": "boiler", "value": 95.0}, {"ts": 0, "name": "tank", "value": 20.0}])
+        [{'name': 'boiler', 'value': 95.0}]
     """
     if not isinstance(reads, str):
         raise RejectError(f'on_stream({quoted(reads)}): give the name of a stream, as @on_stream("readings")')
     declaration = Declaration(_checked_stream(stream), reads=_checked_stream(reads))
     if declaration.reads == declaration.stream:
         raise RejectError(
-            f"a function on_stream({quoted(reads)}) cannot write {stream} too: it would read its own rows for ever; "
+            f"a function on_stream({quoted(reads)}) cannot write {stream} too: it would read its own rows forever; "
             f'give it a stream of its own, as @on_stream("{reads}", stream="derived")'
         )
     return _declared(declaration, arguments=1)
@@ -142,16 +199,16 @@ def on_stream(reads: str, stream: str = READINGS) -> Callable[[F], F]:
 
 def _checked_stream(name: object) -> str:
     if not isinstance(name, str):
-        raise RejectError(f'stream {quoted(name)} is no text; give a name, as stream="events"')
+        raise RejectError(f'stream {quoted(name)} is not a string; give a name, such as stream="events"')
     return check_own_stream(name)
 
 
 def _declared(declaration: Declaration, *, arguments: int) -> Callable[[F], F]:
     def declare(function: F) -> F:
         name = getattr(function, "__name__", quoted(function))
-        thing: object = function
-        if not callable(thing) or isinstance(thing, type):
-            raise RejectError(f"{name} is no function; put @{declaration.trigger} above a def")
+        candidate: object = function
+        if not callable(candidate) or isinstance(candidate, type):
+            raise RejectError(f"{name} is not a function; put @{declaration.trigger} above a def")
         if declaration_of(function) is not None:
             raise RejectError(f"function {name} has two triggers; write a function for each")
         _check_arguments(function, name, declaration, arguments)
@@ -161,37 +218,57 @@ def _declared(declaration: Declaration, *, arguments: int) -> Callable[[F], F]:
     return declare
 
 
-def _check_arguments(function: Callable[..., Any], name: str, declaration: Declaration, wanted: int) -> None:
+def _check_arguments(function: Callable[..., Any], name: str, declaration: Declaration, passed_count: int) -> None:
     code = getattr(function, "__code__", None)
     if code is None:
         return
-    least = code.co_argcount - len(getattr(function, "__defaults__", None) or ())
-    if least <= wanted and (wanted <= code.co_argcount or code.co_flags & _VARIABLE_ARGUMENTS):
+    required_count = code.co_argcount - len(getattr(function, "__defaults__", None) or ())
+    if required_count <= passed_count and (passed_count <= code.co_argcount or code.co_flags & _VARIABLE_ARGUMENTS):
         return
     if declaration.topic:
-        call = f"def {name}(message)"
+        signature = f"def {name}(message)"
     else:
-        call = f"def {name}(rows)" if declaration.reads else f"def {name}()"
+        signature = f"def {name}(rows)" if declaration.reads else f"def {name}()"
     raise RejectError(
-        f"function {name} takes {code.co_argcount} arguments, @{declaration.trigger} calls it with {wanted}; "
-        f"write {call}"
+        f"function {name} takes {code.co_argcount} arguments, @{declaration.trigger} calls it with {passed_count}; "
+        f"write {signature}"
     )
 
 
 def declaration_of(value: object) -> Declaration | None:
-    """What a decorator of this module said of `value`, or None for anything not decorated."""
+    """Return the declaration that a trigger decorator attached to `value`, or None if it is not decorated."""
     try:
-        found = getattr(value, _ATTRIBUTE, None)
+        declaration = getattr(value, _ATTRIBUTE, None)
     except Exception:  # noqa: BLE001 - a proxy in a user's module (Flask's `request`) may raise anything
         return None
-    return found if isinstance(found, Declaration) else None
+    return declaration if isinstance(declaration, Declaration) else None
 
 
 def readings(*, ts: array[int], names: Sequence[str], codes: array[int], values: array[float]) -> Readings:
-    """Many rows at once, without Python touching each: `ts` array('q') of microseconds since 1970-01-01 UTC,
-    `values` array('d'), `codes` array('B'), ('h') or ('i') of indices into `names`; all three of equal length.
+    """Wrap arrays of readings, so that a function can return many rows without a Python loop over them.
 
-    Raises RejectError for other types, unequal lengths or a code outside `names`.
+    Args:
+        ts: The timestamps, as an `array("q")` of microseconds since 1970-01-01 UTC.
+        names: The distinct names of the readings.
+        codes: For each row, an index into `names`, as an array of type `"B"`, `"h"` or `"i"`.
+        values: The values, as an `array("d")`.
+
+    Raises:
+        RejectError: An array has the wrong type, the three arrays differ in length, a code is out of range, or a name
+        is invalid.
+        LimitError: There are too many names, or a name is too long.
+
+    Example:
+        >>> from array import array
+        >>> from edgewater import readings
+        >>> rows = readings(
+        ...     ts=array("q", [1_735_689_600_000_000, 1_735_689_600_001_000]),
+        ...     names=["x", "y"],
+        ...     codes=array("B", [0, 1]),
+        ...     values=array("d", [0.5, -0.25]),
+        ... )
+        >>> [(rows.names[code], value) for code, value in zip(rows.codes, rows.values)]
+        [('x', 0.5), ('y', -0.25)]
     """
     for label, column, allowed in (("ts", ts, "q"), ("codes", codes, _CODE_TYPES), ("values", values, "d")):
         if getattr(column, "typecode", None) not in tuple(allowed):
@@ -208,7 +285,7 @@ def readings(*, ts: array[int], names: Sequence[str], codes: array[int], values:
 
 
 def checked_name(name: object) -> str:
-    """`name`, when it can name a reading: text of 1 byte to STRING_BYTES_MAX bytes of UTF-8; RejectError otherwise."""
+    """Return `name` if it is a string of 1 to STRING_BYTES_MAX bytes of UTF-8. Raise RejectError otherwise."""
     if not isinstance(name, str) or not name:
         raise RejectError(f"reading name {quoted(name)} is not allowed; use text that is not empty")
     try:

@@ -1,15 +1,18 @@
-"""The process that runs one function: calls it, gathers its rows, encodes batches, sends them to the agent.
+"""The main loop of a function's process: call the function, batch its rows and send them to the agent.
 
-Forked by the warm parent, or started afresh, with a socket; imports neither SQLite nor MQTT. It ends with the agent: by
-its Stop, by the closed socket, or by the kernel (PR_SET_PDEATHSIG) while user code is busy.
+The process is forked by the fork server or started as a new interpreter, and talks to the agent over a socket. It
+imports neither SQLite nor MQTT. It exits on Stop or when the socket closes. If the agent dies while user code is busy,
+the kernel kills it (PR_SET_PDEATHSIG).
 
-**Delivery**: rows that the agent has not answered for are not promised; they end with this process. A message, or rows
-of another function, are answered for after the call with them, whatever came of it: at most once. After Stop only
-gateway calls that have already arrived are run; the agent keeps the remaining messages for the next process. Buffered
-rows are flushed on time and on Stop even during a long call (`long_calls.py`).
-**Bounds**: UNANSWERED_MAX batches of a stream wait for an answer, then the function is not called: the agent is told
-each second what waits here, and calls that this delays are left out and counted. The agent lets IN_HAND_MAX messages
-wait here. Failures are reported at most once a second, with their number."""
+Guarantees: rows that the agent has not acknowledged are lost with this process. An input (a message, or another
+function's rows) is acknowledged after the call whatever its outcome, so it is processed at most once. After Stop, only
+gateway calls that have already arrived are run, and the agent keeps the remaining messages for the next process.
+Buffered rows are flushed on time and on Stop, even during a long call (`long_calls.py`).
+
+Limits: while UNACKED_BATCHES_MAX batches of a stream are unacknowledged, the function is not called. The backlog is
+then reported to the agent every second, and the delayed calls are skipped and counted. The agent sends at most
+INPUTS_IN_FLIGHT_MAX inputs ahead. Failures are counted, and reported at most once a second.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +30,7 @@ from edgewater.errors import EdgewaterError, RejectError
 from edgewater.protocol import call_messages
 from edgewater.protocol.batch_to_rows import rows_of_body
 from edgewater.system.clock import Clock, SystemClock
+from edgewater.text.plurals import count_of
 
 from .invocation import Work
 from .ipc_messages import (
@@ -59,38 +63,41 @@ _prctl = ctypes.CDLL(None).prctl
 
 
 def line_of(path: str, call: object) -> str:
-    """`file:line` of a function of the file `path`, or the file alone."""
+    """Return `file:line` of a function defined in `path`, or just the path if the line is unknown."""
     code = getattr(call, "__code__", None)
     return path if code is None else f"{path}:{code.co_firstlineno}"
 
 
-def place_of(error: BaseException, path: str, otherwise: str = "") -> str:
-    """`file:line` of the last frame of `error` that is in `path`, or of the last frame at all; of an error of ours
-    that has none in `path`, about what a function returned, `otherwise`."""
-    place = ""
-    inside = False
+def place_of(error: BaseException, path: str, fallback: str = "") -> str:
+    """Return `file:line` of the last traceback frame in `path`, or else of the last frame.
+
+    An EdgewaterError with no frame in `path` is about a function's return value, so its location is `fallback`.
+    """
+    location = ""
+    reached_user_file = False
     trace: TracebackType | None = error.__traceback__
     while trace is not None:
-        name = trace.tb_frame.f_code.co_filename
-        if name == path or not inside:
-            place, inside = f"{name}:{trace.tb_lineno}", inside or name == path
+        filename = trace.tb_frame.f_code.co_filename
+        if filename == path or not reached_user_file:
+            location = f"{filename}:{trace.tb_lineno}"
+            reached_user_file = reached_user_file or filename == path
         trace = trace.tb_next
     if isinstance(error, SyntaxError) and error.filename:
         return f"{error.filename}:{error.lineno}"
-    return otherwise if not inside and isinstance(error, EdgewaterError) else place
+    return fallback if not reached_user_file and isinstance(error, EdgewaterError) else location
 
 
 def text_of(error: BaseException) -> str:
-    """What went wrong, in one line."""
+    """Return a one-line description of `error`."""
     try:
         text = str(error) if isinstance(error, EdgewaterError) else f"{type(error).__name__}: {error}"
-    except Exception:  # noqa: BLE001 - an exception of a user may fail at saying what it is
-        text = f"{type(error).__name__}, which cannot say what it is"
+    except Exception:  # noqa: BLE001 - a user's exception may have a broken __str__
+        text = f"{type(error).__name__} (its message cannot be formatted)"
     return text.replace("\n", " ")[:TEXT_CHARACTERS_MAX]
 
 
 class Runner:
-    """Calls one function as its trigger says until it is told to stop."""
+    """Calls one function according to its trigger until the agent sends Stop."""
 
     def __init__(self, channel: Channel, load: Load, program: Program, clock: Clock) -> None:
         self.name, declared = program.function(load.name)
@@ -103,9 +110,9 @@ class Runner:
         self._clock = clock
         self._in_hand: deque[Deliver | Rows | call_messages.Call] = deque()
         self._made: deque[Batch] = deque()
-        """Batches that wait until earlier ones are answered for."""
+        """Batches that are held back until earlier ones are acknowledged."""
         self._unanswered: deque[str] = deque()
-        """The streams of the batches that are not answered for, in order."""
+        """The stream of each unacknowledged batch, oldest first."""
         self._trouble = ""
         self._stopping = False
         self._failed = 0
@@ -114,39 +121,39 @@ class Runner:
 
     def run(self) -> None:
         """Run until Stop, then send the buffered rows. Raise EOFError or OSError if the agent is gone."""
-        work = self._work
-        work.around_call = watcher = LongCallWatcher(self._clock, lambda: work.rows > 0, self._flush_during_call)
+        invoker = self._work
+        invoker.around_call = watcher = LongCallWatcher(self._clock, lambda: invoker.rows > 0, self._flush_during_call)
         try:
             self._run_until_stop()
-            for thing in list(self._in_hand):
-                if isinstance(thing, call_messages.Call):
-                    self._answer(thing)
+            for item in list(self._in_hand):
+                if isinstance(item, call_messages.Call):
+                    self._answer(item)
         finally:
             watcher.close()
         self.flush()
         self._report()
         self._channel.send(Stopped())
-        work.close()
+        invoker.close()
 
     def _run_until_stop(self) -> None:
-        work = self._work
+        invoker = self._work
         report_at_s = self._clock.monotonic_s() + _REPORT_INTERVAL_S
         while not self._stopping:
             now_s = self._clock.monotonic_s()
-            self._receive(0.0 if self._in_hand else min(work.due_s, report_at_s) - now_s)
+            self._receive(0.0 if self._in_hand else min(invoker.due_s, report_at_s) - now_s)
             now_s = self._clock.monotonic_s()
-            if now_s >= work.next_call_s and not self._stopping:
+            if now_s >= invoker.next_call_s and not self._stopping:
                 self.call()
-                work.called()
+                invoker.called()
             if self._in_hand and not self._stopping:
-                thing = self._in_hand.popleft()
-                if isinstance(thing, call_messages.Call):
-                    self._answer(thing)
+                item = self._in_hand.popleft()
+                if isinstance(item, call_messages.Call):
+                    self._answer(item)
                 else:
-                    self.take(thing)
+                    self.take(item)
                 if self._clock.monotonic_s() - now_s >= LONG_CALL_S:
                     self._receive_pending()  # A Stop must not wait behind more messages that take this long.
-            if now_s >= work.flush_at_s:
+            if now_s >= invoker.flush_at_s:
                 self.flush()
             if now_s >= report_at_s:
                 self._report()
@@ -162,31 +169,43 @@ class Runner:
             self.flush()
 
     def call(self) -> None:
-        """One call by the timer; its failure is told to the agent and is no failure of this process."""
+        """Make one timer call. A failure is reported to the agent and does not end this process."""
         self._attempt(self._work.call)
 
-    def take(self, thing: Deliver | Rows) -> None:
-        """One call with a message or rows, likewise."""
-        self._attempt(lambda: self._work.take(thing))
+    def take(self, item: Deliver | Rows) -> None:
+        """Call the function with a message or rows.
+
+        A failure is reported to the agent and does not end this process.
+        """
+        self._attempt(lambda: self._work.take(item))
         self._channel.send(Taken())
 
     def _answer(self, call: call_messages.Call) -> None:
-        """One call from a gateway: its rows are the answer, and batches of their own that carry its trace."""
+        """Run a gateway call.
+
+        Its rows are returned as the reply, and also sent in separate batches with its trace id.
+        """
         self.flush()
-        if late := call_messages.too_late(call):
-            self._channel.send(late)
+        if expired_reply := call_messages.too_late(call):
+            self._channel.send(expired_reply)
             return
-        work, left_out = self._work, self._work.notes.left_out
-        topic = call.path[1:].encode("latin-1", "replace").decode(errors="replace") or work.declaration.topic
+        invoker = self._work
+        left_out = invoker.notes.left_out
+        topic = call.path[1:].encode("latin-1", "replace").decode(errors="replace") or invoker.declaration.topic
         try:
-            made = (
-                work.take(Deliver(topic, call.body, self._clock.time_us())) if work.declaration.topic else work.call()
+            full_batches = (
+                invoker.take(Deliver(topic, call.body, self._clock.time_us()))
+                if invoker.declaration.topic
+                else invoker.call()
             )
-            batches = [Batch(one.stream, one.rows, one.body, bytes.fromhex(call.id)) for one in (*made, *work.flush())]
-        except BaseException as error:  # noqa: BLE001 - as in `_attempt`
+            batches = [
+                Batch(batch.stream, batch.rows, batch.body, bytes.fromhex(call.id))
+                for batch in (*full_batches, *invoker.flush())
+            ]
+        except BaseException as error:  # noqa: BLE001 - user code may raise anything, including SystemExit
             self._tell(error)
-            why = f"{self.name} raised {type(error).__name__}; the device's log has the rest"
-            self._channel.send(call_messages.failure(call.id, "done", 500, why))
+            reason = f"{self.name} raised {type(error).__name__}; see the device's log for details"
+            self._channel.send(call_messages.failure(call.id, "done", 500, reason))
             return
         self._failing = False
         self._send_all(iter(batches))
@@ -195,23 +214,23 @@ class Runner:
         self._channel.send(call_messages.within_bounds(call_messages.json_reply(call.id, rows)))
 
     def flush(self) -> None:
-        """Send what is gathered as one batch."""
+        """Send the buffered rows to the agent."""
         self._send_all(self._work.flush())
 
     def _attempt(self, call: Callable[[], Iterator[Batch]]) -> None:
         left_out = self._work.notes.left_out
         try:
-            bodies = call()
-        except BaseException as error:  # noqa: BLE001 - user code may raise anything, sys.exit() too, and is told it
+            batches = call()
+        except BaseException as error:  # noqa: BLE001 - user code may raise anything, including SystemExit
             self._tell(error)
             return
         self._failing = False
-        self._send_all(bodies)
+        self._send_all(batches)
         self._tell_notes(left_out)
 
-    def _send_all(self, bodies: Iterator[Batch]) -> None:
+    def _send_all(self, batches: Iterator[Batch]) -> None:
         try:
-            self._made.extend(bodies)
+            self._made.extend(batches)
         except RejectError as error:
             self._tell(error)
         while self._made:
@@ -236,11 +255,13 @@ class Runner:
         return message is not None
 
     def _tell_notes(self, left_out_before: int) -> None:
-        notes = self._work.notes
+        value_warnings = self._work.notes
         self._trouble = ""
-        if notes.left_out > left_out_before:
-            self._trouble = f"{notes.left_out} values left out; the last: {notes.last}"[:TEXT_CHARACTERS_MAX]
-        for text in notes.take():
+        if value_warnings.left_out > left_out_before:
+            self._trouble = f"{count_of(value_warnings.left_out, 'value')} left out; the last: {value_warnings.last}"[
+                :TEXT_CHARACTERS_MAX
+            ]
+        for text in value_warnings.take():
             self._channel.send(Noted(text[:TEXT_CHARACTERS_MAX], self._line))
 
     def _tell(self, error: BaseException) -> None:
@@ -252,16 +273,16 @@ class Runner:
             self._channel.send(Failed(False, text_of(error), place_of(error, self._path, self._line)))
 
     def _report(self) -> None:
-        work = self._work
-        buffered = sum(batch.rows for batch in self._made) + work.rows
+        invoker = self._work
+        buffered = sum(batch.rows for batch in self._made) + invoker.rows
         self._channel.send(
             Report(
-                work.calls,
+                invoker.calls,
                 self._failed,
-                work.missed_by_now,
+                invoker.missed_by_now,
                 self._failing,
                 held=buffered if self._made else 0,
-                left_out=work.notes.left_out,
+                left_out=invoker.notes.left_out,
                 trouble=self._trouble,
                 buffered=buffered,
             )
@@ -270,18 +291,18 @@ class Runner:
 
 class _Runs(Protocol):
     def run(self) -> None:
-        """Until Stop."""
+        """Run until the agent sends Stop."""
 
 
-def die_with(agent_pid: int) -> None:
-    """Have the kernel end this process when its parent, which must be `agent_pid`, ends; SystemExit when it has."""
+def die_with(parent_pid: int) -> None:
+    """Ask the kernel to kill this process when its parent exits. Raise SystemExit if `parent_pid` is already gone."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != agent_pid:
+    if os.getppid() != parent_pid:
         raise SystemExit(0)
 
 
 def main(descriptor: int, agent_pid: int) -> None:
-    """Serve the agent at the other end of socket `descriptor` until it says Stop."""
+    """Serve the agent on the socket `descriptor` until it sends Stop."""
     die_with(agent_pid)
     channel = Channel(socket.socket(fileno=descriptor))
     try:
@@ -299,7 +320,7 @@ def _runner(channel: Channel, load: Load, program: Program, name: str) -> _Runs:
 
 
 def serve(channel: Channel) -> None:
-    """Do what the first message says, until Stop."""
+    """Load the function that the first message names, and run it until Stop."""
     load = channel.receive(_WAIT_S)
     if not isinstance(load, Load):
         return

@@ -1,4 +1,4 @@
-"""Refuses functions that read what they write themselves, also by way of others: that would never end."""
+"""Detect `on_stream` functions that would read their own output, directly or indirectly, and so loop forever."""
 
 from __future__ import annotations
 
@@ -10,23 +10,25 @@ __all__ = ["cycle_text"]
 
 
 def cycle_text(functions: Mapping[str, Declaration]) -> str:
-    """What is wrong when rows would come back to a function that they came from; nothing when they cannot."""
-    readers = [(name, each.reads, each.stream) for name, each in functions.items() if each.reads]
+    """Return an error message if the functions' streams form a cycle, or else an empty string."""
+    readers = [
+        (name, declaration.reads, declaration.stream) for name, declaration in functions.items() if declaration.reads
+    ]
 
-    def back_to(start: str, stream: str, seen: set[str]) -> tuple[str, ...]:
-        """The functions on a way from `stream` back to `start`; `seen` are streams with no such way."""
-        seen.add(stream)
+    def find_path(start: str, stream: str, visited: set[str]) -> tuple[str, ...]:
+        """Return the functions on a path from `stream` to `start`, skipping the streams in `visited`."""
+        visited.add(stream)
         for name, reads, writes in readers:
             if reads == stream:
                 if writes == start:
                     return (name,)
-                if writes not in seen and (rest := back_to(start, writes, seen)):
-                    return (name, *rest)
+                if writes not in visited and (remaining_path := find_path(start, writes, visited)):
+                    return (name, *remaining_path)
         return ()
 
     for _, reads, _ in readers:
-        path = back_to(reads, reads, set())
+        path = find_path(reads, reads, set())
         if path:
             steps = ", ".join(f"{name} ({functions[name].reads} -> {functions[name].stream})" for name in path)
-            return f"functions feed each other in a circle: {steps}; let one of them write another stream"
+            return f"functions feed each other in a cycle: {steps}; make one of them write to another stream"
     return ""

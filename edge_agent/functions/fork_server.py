@@ -1,16 +1,18 @@
-"""The warm parent's process: has imported what function processes need, and forks one for each request.
+"""The fork server: a process that preloads what function processes need and forks one for each request.
 
-It is started afresh (`warm.py`), so it holds nothing of the agent - no key, no thread - and runs no user code itself.
-What was imported is frozen (gc.freeze) before the first fork: otherwise the first collection in each child would copy
-it.
+`fork_server_client.py` starts it as a new interpreter, so it inherits no keys or threads from the agent. It never runs
+user code. It calls `gc.freeze()` before the first fork, because otherwise the first garbage collection in each child
+would copy the shared pages.
 
-    agent -> here   b"F" with a socket (SCM_RIGHTS): fork a process that serves it    -> answer: its id, or -errno
-                    b"R" and a process id: reap it, waiting for its end               -> answer: its wait status
+    request                         action                                  reply
+    b"F" and a socket (SCM_RIGHTS)  fork a process that serves the socket   its pid, or -errno
+    b"R" and a pid                  wait for that process and reap it       its wait status
 
-Children are not reaped before the agent asks, so that a process id stays theirs until then.
+A child is reaped only on request, so its pid cannot be reused before the agent knows.
 
-**Delivery**: ends with the agent, and its children with it (PR_SET_PDEATHSIG in both). **Bounds**: one request at a
-time; the agent says how many processes there are.
+Guarantees: the fork server dies with the agent, and its children die with it (both use PR_SET_PDEATHSIG).
+
+Limits: it handles one request at a time. The agent limits the number of processes.
 """
 
 from __future__ import annotations
@@ -26,36 +28,39 @@ from .fork_warmup import rehearse
 
 __all__ = ["ANSWER", "FORK", "REAP", "REAP_REQUEST", "run"]
 
-FORK, REAP = b"F", b"R"
+FORK = b"F"
+REAP = b"R"
 REAP_REQUEST = struct.Struct("<ci")
 ANSWER = struct.Struct("<i")
 _PRELOADED = ("datetime", "json")
-"""What functions commonly import, beside what `child.py` does. Not logging, threading and random: what these do after
-each fork makes half a megabyte of pages the child's own (measured)."""
+"""Modules that functions commonly import, in addition to the imports of `child_main.py`.
+
+`logging`, `threading` and `random` are left out: their after-fork hooks unshare 0.5 MB in each child (measured).
+"""
 
 
 def run(descriptor: int, agent_pid: int) -> None:
-    """Answer the agent at socket `descriptor` until it closes it; returns in each child, after its function ended."""
+    """Serve the agent on the socket `descriptor` until it closes. In a child, return when the function has stopped."""
     die_with(agent_pid)
     for name in _PRELOADED:
         importlib.import_module(name)
     rehearse()
-    warm_pid = os.getpid()
+    server_pid = os.getpid()
     control = socket.socket(fileno=descriptor)
     gc.collect()
     gc.freeze()
     while True:
         request, descriptors, _, _ = socket.recv_fds(control, REAP_REQUEST.size, 1)
         if request == FORK:
-            (theirs,) = descriptors
+            (child_descriptor,) = descriptors
             pid = _forked()
             if pid == 0:
                 control.close()
-                os.set_inheritable(theirs, False)
+                os.set_inheritable(child_descriptor, False)
                 os.setsid()
-                main(theirs, warm_pid)
+                main(child_descriptor, server_pid)
                 return
-            os.close(theirs)
+            os.close(child_descriptor)
             control.send(ANSWER.pack(pid))
         elif len(request) == REAP_REQUEST.size:
             _, pid = REAP_REQUEST.unpack(request)

@@ -1,16 +1,17 @@
-"""Starts function processes as forks of one prepared process, the warm parent: about 2 MB each instead of 10.
+"""Start function processes through the fork server, so that each needs about 2 MB instead of 10 MB.
 
-    warm = WarmParent()
-    process, connection = warm.start()      # as process.start_process, a few milliseconds instead of a start afresh
-    warm.close()
+    fork_server = ForkServerClient()
+    process, connection = fork_server.start()  # Like process_handle.start_process(), but takes a few milliseconds.
+    fork_server.close()
 
-The warm parent is started afresh with the first function (`warm_process.py` is what runs in it).
+The fork server (`fork_server.py`) is started together with the first function.
 
-**Delivery**: when the warm parent dies, the kernel ends its children; each is noticed by its closed socket, and the
-next start makes a new warm parent. When the agent dies, the kernel ends the warm parent, and with it the children. A
-process is killed with its group, and only while its id is certainly still its own: its pidfd answers.
-**Bounds**: an answer of the warm parent is waited for ANSWER_S; when none comes the warm parent is ended. Where forking
-fails twice, and where the kernel has no pidfd (Linux before 5.3), a process is started afresh.
+Guarantees: if the fork server dies, the kernel kills its children. The agent notices their closed sockets, and the next
+start creates a new fork server. If the agent dies, the kernel kills the fork server and thus its children. A process is
+killed together with its group, and only while its pidfd proves that the pid has not been reused.
+
+Limits: a fork server that does not reply within REPLY_TIMEOUT_S is killed. If forking fails twice, or the kernel has no
+pidfd (Linux before 5.3), the function's process is started as a new interpreter.
 """
 
 from __future__ import annotations
@@ -38,13 +39,11 @@ log = logging.getLogger("edgewater.functions")
 
 
 class _Parent:
-    """One warm parent's process."""
-
     def __init__(self) -> None:
-        self.control, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.control, server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.control.settimeout(ANSWER_S)
-        with theirs:
-            descriptor = theirs.fileno()
+        with server_end:
+            descriptor = server_end.fileno()
             self.process = subprocess.Popen(
                 [sys.executable, "-I", "-u", "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
                 pass_fds=(descriptor,),
@@ -55,33 +54,33 @@ class _Parent:
             )
 
     def ask(self, request: bytes, descriptors: tuple[int, ...] = ()) -> int:
-        """Its answer; OSError when there is none, and then it has ended."""
+        """Send a request and return the reply. If there is no reply, kill the fork server and raise OSError."""
         try:
             socket.send_fds(self.control, [request], list(descriptors))
-            answer = self.control.recv(ANSWER.size)
-            if len(answer) != ANSWER.size:
+            reply = self.control.recv(ANSWER.size)
+            if len(reply) != ANSWER.size:
                 raise BrokenPipeError("the parent of the function processes has ended")
         except OSError:
-            # An answer that comes too late would be taken for that to the next request.
+            # A late reply would be mistaken for the reply to the next request.
             self.close()
             raise
-        (number,) = ANSWER.unpack(answer)
+        (number,) = ANSWER.unpack(reply)
         return int(number)
 
     def close(self) -> None:
-        """End it; its children are ended by the kernel."""
+        """Kill the fork server. The kernel then kills its children."""
         self.control.close()
         self.process.kill()
         self.process.wait()
 
 
 class _Forked:
-    """A function's process that a warm parent forked."""
+    """A function's process that was forked by the fork server."""
 
     def __init__(self, parent: _Parent, pid: int) -> None:
         self._parent = parent
         self.pid = pid
-        # Not reaped before `wait` asks for it, so this is the process just forked, alive or not.
+        # The child is not reaped until `wait()` requests it, so this pid still refers to it even if it has exited.
         self._pidfd = os.pidfd_open(pid)
 
     def kill_group(self) -> None:
@@ -95,25 +94,25 @@ class _Forked:
         try:
             return os.waitstatus_to_exitcode(self._parent.ask(REAP_REQUEST.pack(REAP, self.pid)))
         except (OSError, ValueError):
-            return None  # with its parent; nobody knows how
+            return None  # It died with the fork server, so its exit status is unknown.
         finally:
             os.close(self._pidfd)
             self._pidfd = -1
 
 
 class WarmParent:
-    """Starts function processes; call it from one thread, on which their lives depend."""
+    """Starts function processes. Use it from one thread only, because the processes die when that thread exits."""
 
     def __init__(self) -> None:
         self._parent: _Parent | None = None
 
     @property
     def pid(self) -> int:
-        """Of the warm parent, or 0 while there is none."""
+        """The fork server's pid, or 0 if it is not running."""
         return 0 if self._parent is None else self._parent.process.pid
 
     def start(self) -> tuple[Process, socket.socket]:
-        """A new function process and the agent's end of its socket; made afresh where the warm parent fails."""
+        """Return a new function process and the agent's end of its socket. Start a new interpreter if forking fails."""
         if not hasattr(os, "pidfd_open"):
             return start_process()
         for _ in range(2):
@@ -128,21 +127,21 @@ class WarmParent:
             log.warning("the parent of the function processes has ended; starting another")
             self.close()
         self._parent = self._parent or _Parent()
-        ours, theirs = socket.socketpair()
+        agent_end, child_end = socket.socketpair()
         try:
-            with theirs:
-                pid = self._parent.ask(FORK, (theirs.fileno(),))
+            with child_end:
+                pid = self._parent.ask(FORK, (child_end.fileno(),))
             if pid < 0:
                 raise OSError(-pid, os.strerror(-pid))
             process = _Forked(self._parent, pid)
         except OSError:
-            ours.close()
+            agent_end.close()
             raise
-        ours.setblocking(False)
-        return process, ours
+        agent_end.setblocking(False)
+        return process, agent_end
 
     def close(self) -> None:
-        """End the warm parent and with it every process that it forked."""
+        """Kill the fork server, and with it every process that it forked."""
         if self._parent is not None:
             self._parent.close()
             self._parent = None

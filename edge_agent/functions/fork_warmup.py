@@ -1,7 +1,7 @@
-"""Runs through the life of a function once in the warm parent, before it forks: its children then share more memory.
+"""Warm up the fork server before it forks, so that its children share more memory.
 
-Bytecode that has run some times is rewritten in place by the interpreter, caches are filled, types are made: done
-before the fork these pages stay shared, done after it each child has its own (2.6 MB instead of 2.0, measured).
+The interpreter rewrites hot bytecode in place, fills caches and creates types as code runs. Pages changed before the
+fork stay shared, while pages changed afterwards are copied in each child (2.6 MB instead of 2.0 MB, measured).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pathlib import Path
 
 from edgewater.system.clock import SystemClock
 
-from . import ipc_messages as frames
+from . import ipc_messages
 from .child_main import serve
 from .invocation import Work
 from .loader import load_file
@@ -20,27 +20,30 @@ from .loader import load_file
 __all__ = ["rehearse"]
 
 ROUNDS = 20
-"""More than the eight calls after which CPython 3.11 begins to specialise."""
+"""This exceeds the eight calls after which CPython 3.11 starts to specialize bytecode."""
 
 
 def rehearse() -> None:
-    """Load a function file, serve it until Stop, call it, encode, and answer, as a function's process does."""
+    """Exercise the code paths of a function's process: load a file, serve until Stop, call the function and encode."""
     file = Path(__file__).with_name("fork_warmup_function.py")
-    path = list(sys.path)
+    original_sys_path = list(sys.path)
     for _ in range(ROUNDS):
-        ours, theirs = socket.socketpair()
-        with ours, theirs:
-            ours.sendall(frames.encode(frames.Load(False, str(file), "", 10, 0.1)) + frames.encode(frames.Stop()))
-            channel = frames.Channel(theirs)
+        agent_end, child_end = socket.socketpair()
+        with agent_end, child_end:
+            agent_end.sendall(
+                ipc_messages.encode(ipc_messages.Load(False, str(file), "", 10, 0.1))
+                + ipc_messages.encode(ipc_messages.Stop())
+            )
+            channel = ipc_messages.Channel(child_end)
             serve(channel)
-            ours.sendall(frames.encode(frames.Answer()))
+            agent_end.sendall(ipc_messages.encode(ipc_messages.Answer()))
             channel.receive(1.0)
         program = load_file(file)
         (declared,) = program.functions.values()
-        work = Work("rehearsed", declared, SystemClock(), batch_rows=10, flush_interval_s=0.1)
-        list(work.call())
-        for batch in work.flush():
-            frames.encode(batch)
-        work.close()
-        sys.path[:] = path
+        invoker = Work("warm_up_function", declared, SystemClock(), batch_rows=10, flush_interval_s=0.1)
+        list(invoker.call())
+        for batch in invoker.flush():
+            ipc_messages.encode(batch)
+        invoker.close()
+        sys.path[:] = original_sys_path
         del sys.modules[file.stem]

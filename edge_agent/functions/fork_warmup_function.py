@@ -1,9 +1,8 @@
-"""The simplest function file, which the warm parent runs through before it forks (see `rehearsal.py`)."""
+"""A minimal function file that the fork server runs to warm up (see `fork_warmup.py`)."""
 
 from edgewater import every
 
 
 @every(1.0)
-def rehearsed() -> dict[str, float]:
-    """One reading."""
+def warm_up_function() -> dict[str, float]:
     return {"value": 1.0}

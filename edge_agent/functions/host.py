@@ -1,7 +1,7 @@
-"""The built-in function `host`: how this machine is, read from /proc and /sys five times a second.
+"""The built-in function `host`, which reads system metrics from /proc and /sys five times a second.
 
-Parsers are pure functions of a file's text; files that a machine does not have give no rows.
-Formats: proc(5), and the kernel's Documentation/admin-guide/iostats.rst and thermal/sysfs-api.rst.
+The parsers are pure functions of a file's text. A missing file produces no rows. The formats are described in proc(5)
+and in the kernel's Documentation/admin-guide/iostats.rst and thermal/sysfs-api.rst.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from .api import every
 FILE_BYTES_MAX = 256 * 1024
 DEVICES_MAX = 64
 _SECTOR_BYTES = 512
-"""Unit of /proc/diskstats, whatever the disk's own sector size."""
+"""The unit of /proc/diskstats, regardless of the disk's own sector size."""
 _NO_DISKS = ("loop", "ram", "zram", "sr", "fd", "dm-", "md")
-"""Block devices whose traffic is memory, or counted at the disks below them already."""
+"""Prefixes of block devices that are backed by memory or whose traffic is already counted on the underlying disks."""
 
 Values = dict[str, float]
 
 
 def numbers(fields: Sequence[str]) -> list[float]:
-    """The fields as numbers; none of them when one is no number: then the file is not what it should be."""
+    """Return the fields as floats, or an empty list if any is not a number, which means that the file is malformed."""
     try:
         return [float(field) for field in fields]
     except ValueError:
@@ -32,11 +32,11 @@ def numbers(fields: Sequence[str]) -> list[float]:
 
 
 def cpu_times(text: str) -> dict[str, tuple[float, float]]:
-    """/proc/stat: for `cpu` (all) and `cpu0`, ...: (busy, total) in ticks since boot. Waiting for disks is not busy."""
+    """Parse /proc/stat into (busy, total) ticks since boot for `cpu`, `cpu0` and so on. I/O wait counts as idle."""
     times = {}
     for line in text.splitlines():
         name, _, rest = line.partition(" ")
-        # user nice system idle iowait irq softirq steal; guest times are in user already
+        # The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in user.
         ticks = numbers(rest.split()[:8])
         if not name.startswith("cpu") or len(ticks) < 4:
             continue
@@ -48,7 +48,7 @@ def cpu_times(text: str) -> dict[str, tuple[float, float]]:
 
 
 def cpu_percent(before: dict[str, tuple[float, float]], now: dict[str, tuple[float, float]]) -> Values:
-    """Share of time busy between two readings, per processor; nothing for a processor that did not tick."""
+    """Return each processor's utilization between two samples, omitting processors whose ticks did not advance."""
     values = {}
     for name, (busy, total) in now.items():
         busy_before, total_before = before.get(name, (busy, total))
@@ -59,33 +59,33 @@ def cpu_percent(before: dict[str, tuple[float, float]], now: dict[str, tuple[flo
 
 
 def loads(text: str) -> Values:
-    """/proc/loadavg: `0.31 0.25 0.20 2/345 6789`."""
+    """Parse /proc/loadavg, for example `0.31 0.25 0.20 2/345 6789`."""
     fields = text.replace("/", " ").split()
-    found = numbers(fields[:5])
-    if len(found) < 5:
+    values = numbers(fields[:5])
+    if len(values) < 5:
         return {}
-    return {"load_1m": found[0], "load_5m": found[1], "load_15m": found[2], "threads": found[4]}
+    return {"load_1m": values[0], "load_5m": values[1], "load_15m": values[2], "threads": values[4]}
 
 
 def memory(text: str) -> Values:
-    """/proc/meminfo, whose numbers are KiB although they say kB."""
-    found = {}
+    """Parse /proc/meminfo, whose numbers are in KiB although they are labeled kB."""
+    sizes = {}
     for line in text.splitlines():
         name, _, rest = line.partition(":")
         fields = rest.split()
         if fields and fields[0].isdigit():
-            found[name] = float(fields[0]) * 1024
+            sizes[name] = float(fields[0]) * 1024
     values = {}
-    if "MemTotal" in found and "MemAvailable" in found:
-        values["memory_available_bytes"] = found["MemAvailable"]
-        values["memory_used_bytes"] = found["MemTotal"] - found["MemAvailable"]
-    if found.get("SwapTotal"):
-        values["swap_used_bytes"] = found["SwapTotal"] - found.get("SwapFree", 0.0)
+    if "MemTotal" in sizes and "MemAvailable" in sizes:
+        values["memory_available_bytes"] = sizes["MemAvailable"]
+        values["memory_used_bytes"] = sizes["MemTotal"] - sizes["MemAvailable"]
+    if sizes.get("SwapTotal"):
+        values["swap_used_bytes"] = sizes["SwapTotal"] - sizes.get("SwapFree", 0.0)
     return values
 
 
 def disk_bytes(text: str, disks: set[str]) -> dict[str, float]:
-    """/proc/diskstats: bytes read and written since boot by each of `disks` (whole disks, not their partitions)."""
+    """Parse /proc/diskstats into the bytes read and written since boot by each of `disks` (not their partitions)."""
     totals: dict[str, float] = {}
     for line in text.splitlines():
         fields = line.split()
@@ -97,7 +97,7 @@ def disk_bytes(text: str, disks: set[str]) -> dict[str, float]:
 
 
 def network_bytes(text: str) -> dict[str, float]:
-    """/proc/net/dev: bytes received and sent since boot by each interface but the loopback."""
+    """Parse /proc/net/dev into the bytes received and sent since boot by each interface except loopback."""
     totals: dict[str, float] = {}
     for line in text.splitlines()[2:]:
         name, _, rest = line.partition(":")
@@ -109,7 +109,7 @@ def network_bytes(text: str) -> dict[str, float]:
 
 
 def rates(before: dict[str, float], now: dict[str, float], seconds: float) -> Values:
-    """Growth a second of each counter that both have; a counter that went back (a device was replaced) gives none."""
+    """Return the per-second rate of each counter in both samples. Omit a counter that decreased (a replaced device)."""
     return {
         name: round((count - before[name]) / seconds, 1)
         for name, count in now.items()
@@ -118,7 +118,7 @@ def rates(before: dict[str, float], now: dict[str, float], seconds: float) -> Va
 
 
 def temperature(text: str) -> float | None:
-    """A thermal zone's `temp` in millidegrees Celsius as degrees; None for what no sensor can mean."""
+    """Convert a thermal zone's `temp` from millidegrees to degrees Celsius. Return None if it is implausible."""
     try:
         degrees = int(text) / 1000
     except ValueError:
@@ -127,7 +127,7 @@ def temperature(text: str) -> float | None:
 
 
 def read_text(path: Path) -> str:
-    """The beginning of a file, or nothing when it is missing or its driver fails (sensors do)."""
+    """Return the start of a file, or an empty string if it is missing or its driver fails, as sensor drivers may."""
     try:
         with path.open("rb") as file:
             return file.read(FILE_BYTES_MAX).decode("ascii", "replace")
@@ -136,7 +136,7 @@ def read_text(path: Path) -> str:
 
 
 def names_in(path: Path) -> list[str]:
-    """The entries of a folder, sorted; none when it is missing."""
+    """Return the sorted names in a folder, or an empty list if it is missing."""
     try:
         return sorted(os.listdir(path))
     except OSError:
@@ -144,24 +144,28 @@ def names_in(path: Path) -> list[str]:
 
 
 class Host:
-    """Reads the machine below `root`, and remembers counters from one reading to the next."""
+    """Samples the system metrics below `root`, and keeps the previous counters to compute rates."""
 
     def __init__(self, root: Path, monotonic_s: Callable[[], float]) -> None:
-        self._proc, self._sys, self._root = root / "proc", root / "sys", root
+        self._root = root
+        self._proc = root / "proc"
+        self._sys = root / "sys"
         self._monotonic_s = monotonic_s
         self._cpu: dict[str, tuple[float, float]] = {}
         self._counters: dict[str, float] = {}
         self._read_at_s = 0.0
 
     def values(self) -> Values:
-        """Everything this machine tells; rates and percentages from the second reading on."""
+        """Return all available metrics. Rates and CPU percentages appear from the second sample on."""
         cpu = cpu_times(read_text(self._proc / "stat"))
         disks = {name for name in names_in(self._sys / "block") if not name.startswith(_NO_DISKS)}
         counters = disk_bytes(read_text(self._proc / "diskstats"), disks)
         counters |= network_bytes(read_text(self._proc / "net/dev"))
         now_s = self._monotonic_s()
         values = cpu_percent(self._cpu, cpu) | rates(self._counters, counters, now_s - self._read_at_s)
-        self._cpu, self._counters, self._read_at_s = cpu, counters, now_s
+        self._cpu = cpu
+        self._counters = counters
+        self._read_at_s = now_s
         values |= loads(read_text(self._proc / "loadavg")) | memory(read_text(self._proc / "meminfo"))
         values |= dict(self._temperatures())
         values |= self._disk_usage()
@@ -184,14 +188,15 @@ class Host:
 
     def _disk_usage(self) -> Values:
         try:
-            found = os.statvfs(self._root)
+            stats = os.statvfs(self._root)
         except OSError:
             return {}
-        total, free = found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize
+        total = stats.f_blocks * stats.f_frsize
+        free = stats.f_bavail * stats.f_frsize
         if not total:
             return {}
-        used = total - found.f_bfree * found.f_frsize
-        # As df(1) computes it: of what users can have, without the blocks reserved for root.
+        used = total - stats.f_bfree * stats.f_frsize
+        # As in df(1), the percentage excludes the blocks that are reserved for root.
         return {
             "disk_free_bytes": free,
             "disk_used_bytes": used,
@@ -204,5 +209,5 @@ _HOST = Host(Path("/"), time.monotonic)
 
 @every(0.2)
 def host() -> Values:
-    """The machine that the agent runs on."""
+    """Return the system metrics of the machine that the agent runs on."""
     return _HOST.values()

@@ -1,10 +1,13 @@
-"""WSGI middleware: an exception that an application lets through is a 500 in JSON with an id, never a traceback.
+"""WSGI middleware that turns an unhandled exception into a JSON 500 response with an error id.
 
-The log has the traceback with that id. What the application answers itself passes as it is: status, headers and body.
-Flask makes a page of exceptions that nothing handles; its signal tells of them, and that page is replaced too.
+The traceback is logged under that id and never sent to the client. The app's own responses pass through unchanged.
+Flask renders unhandled exceptions as an HTML page; its `got_request_exception` signal reveals them, and that page is
+replaced too.
 
-**Delivery**: an answer whose first byte is sent stays as it is; an exception after that is logged, and the connection
-is cut. **Bounds**: one traceback a second is logged, further ones as one line each.
+Guarantees: once the first byte of a response is sent, the response is not replaced. A later exception is logged and the
+connection is closed.
+
+Limits: at most one traceback is logged per second. Further errors get one line each.
 """
 
 from __future__ import annotations
@@ -36,26 +39,25 @@ ExcInfo = tuple[type[BaseException], BaseException, TracebackType] | tuple[None,
 StartResponse = Callable[..., Callable[[bytes], object]]
 App = Callable[[Environ, StartResponse], Iterable[bytes]]
 Own = Callable[[str], bool]
-"""Whether a file name is one of the app's own."""
+"""Returns True if a filename belongs to the app itself rather than to a library."""
 Tell = Callable[[str, str], None]
-"""(text, place) of something that went wrong in the app."""
+"""Receives the message and the `file:line` of an error in the app."""
 
 
 @dataclass(slots=True)
 class Counts:
-    """Of one app since its process began: requests, and errors by whose they are. Threads share it."""
+    """The request and error counts of one app since its process started. All threads share it."""
 
     requests: int = 0
     errors_4xx: int = 0
     errors_5xx: int = 0
     failing: bool = False
-    """Whether there was a 5xx, and no good answer since."""
+    """True after a 5xx response, until the next response below 400."""
     running: dict[int, float] = field(default_factory=dict)
-    """Thread -> monotonic seconds at which the request it works on began."""
+    """For each thread, the monotonic time at which its current request started."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def answered(self, status: int) -> None:
-        """One request more, with this status."""
         with self._lock:
             self.requests += 1
             self.errors_4xx += 400 <= status < 500
@@ -64,7 +66,7 @@ class Counts:
 
 
 class _Exchange:
-    """One request under way, and what the app has said so far."""
+    """One request in flight, and the parts of the response that the app has provided so far."""
 
     __slots__ = ("environ", "exc_info", "flask_error", "headers", "status", "written")
 
@@ -77,8 +79,10 @@ class _Exchange:
         self.written = b""
 
     def start_response(self, status: str, headers: Headers, exc_info: ExcInfo = None) -> Callable[[bytes], object]:
-        """As the app calls it; nothing is sent yet."""
-        self.status, self.headers, self.exc_info = status, list(headers), exc_info
+        """Record the arguments of WSGI's `start_response` without sending anything yet."""
+        self.status = status
+        self.headers = list(headers)
+        self.exc_info = exc_info
         return self._write
 
     def _write(self, data: bytes) -> None:
@@ -91,27 +95,28 @@ class _Exchange:
 
     @property
     def line(self) -> str:
-        """For the log: method and path, without what would break a line."""
+        """The method and path, escaped and truncated for a log line."""
         return ascii(f"{self.environ.get('REQUEST_METHOD')} {self.environ.get('PATH_INFO')}")[1:-1][:200]
 
     def is_flasks_page(self, body: bytes) -> bool:
-        """Whether `body` is the page that Flask makes of an exception when the app has no handler for it."""
+        """Return True if `body` is Flask's default page for an unhandled exception."""
         page = sys.modules["werkzeug.exceptions"].InternalServerError().get_body().encode()
-        return body == page or (not body and ("Content-Length", str(len(page))) in self.headers)  # the latter: HEAD
+        # The response to a HEAD request has no body, so only its length can be compared.
+        return body == page or (not body and ("Content-Length", str(len(page))) in self.headers)
 
 
 _current: ContextVar[_Exchange | None] = ContextVar("edgewater_exchange", default=None)
 
 
 def json_answer(code: int, text: str, **more: str) -> tuple[str, Headers, bytes]:
-    """(status, headers, body) of an error."""
+    """Return the status, headers and body of a JSON error response."""
     body = json.dumps({"error": text, **more}).encode() + b"\n"
     phrase = HTTPStatus(code).phrase if code in HTTPStatus._value2member_map_ else "Error"
     return f"{code} {phrase}", [("Content-Type", "application/json"), ("Content-Length", str(len(body)))], body
 
 
 class JsonErrors:
-    """The middleware around `app`; `own` tells the app's files, `tell` the agent what went wrong."""
+    """Wraps `app`. `own` identifies the app's source files, and `tell` reports an error to the agent."""
 
     def __init__(self, app: App, *, own: Own, counts: Counts, tell: Tell) -> None:
         self._app = app
@@ -122,7 +127,6 @@ class JsonErrors:
         self._flask_seen = False
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
-        """One request."""
         exchange = _Exchange(environ)
         self._watch_flask()
         thread = threading.get_ident()
@@ -131,11 +135,11 @@ class JsonErrors:
         try:
             result = self._app(environ, exchange.start_response)
             if exchange.status and not exchange.written and not exchange.flask_error and type(result) in (list, tuple):
-                # As it is, so that the server sees its length.
+                # Return the sequence unwrapped, so that the server can compute its length.
                 self._start(exchange, start_response)
                 self._counts.running.pop(thread, None)
                 return result
-        except BaseException as error:  # noqa: BLE001 - an app may raise anything, also SystemExit; its caller is answered
+        except BaseException as error:  # noqa: BLE001 - the client gets a response even after SystemExit
             self._counts.running.pop(thread, None)
             return self._failed(exchange, error, start_response)
         finally:
@@ -150,8 +154,11 @@ class JsonErrors:
         self._counts.answered(exchange.code)
 
     def _stream(self, exchange: _Exchange, result: Iterable[bytes], start_response: StartResponse) -> Iterator[bytes]:
-        """The app's answer; it begins with its first byte, since a failure before that can still be a 500."""
-        begun = False
+        """Yield the app's response.
+
+        Headers are delayed until the first byte, so an earlier failure can become a 500.
+        """
+        started = False
         try:
             chunks = iter(result)
             first = next((chunk for chunk in chunks if chunk), b"")
@@ -164,12 +171,12 @@ class JsonErrors:
                     return
                 self._log(exchange, exchange.flask_error, "answered by the app's error handler")
             self._start(exchange, start_response)
-            begun = True
+            started = True
             if first:
                 yield first
             yield from chunks
-        except (Exception, SystemExit) as error:  # as above; GeneratorExit is the server's
-            if begun:
+        except (Exception, SystemExit) as error:  # GeneratorExit comes from the server and must propagate.
+            if started:
                 self._log(exchange, error, "the answer is cut off")
                 raise
             yield from self._failed(exchange, error, start_response)
@@ -181,14 +188,21 @@ class JsonErrors:
                     close()
 
     def _failed(
-        self, exchange: _Exchange, error: BaseException, start_response: StartResponse, kept: Headers | None = None
+        self,
+        exchange: _Exchange,
+        error: BaseException,
+        start_response: StartResponse,
+        app_headers: Headers | None = None,
     ) -> list[bytes]:
-        """500 with an id that finds the traceback in the log, and the headers `kept` that are not about the body."""
-        name = secrets.token_hex(4)
-        self._log(exchange, error, f"id {name}")
-        status, headers, body = json_answer(500, "internal error", id=name)
-        headers += [one for one in kept or [] if not one[0].lower().startswith("content-")]
-        # With the exception, so that the server takes it also after a status or headers that it refused.
+        """Log the error under a new id and respond with that id.
+
+        Keep the `app_headers` that do not describe the body.
+        """
+        error_id = secrets.token_hex(4)
+        self._log(exchange, error, f"id {error_id}")
+        status, headers, body = json_answer(500, "internal error", id=error_id)
+        headers += [header for header in app_headers or [] if not header[0].lower().startswith("content-")]
+        # Passing the exception makes the server accept this call even after it rejected a status or headers.
         start_response(status, headers, (type(error), error, error.__traceback__))
         self._counts.answered(500)
         return [] if exchange.environ.get("REQUEST_METHOD") == "HEAD" else [body]
@@ -196,9 +210,11 @@ class JsonErrors:
     def _log(self, exchange: _Exchange, error: BaseException, note: str) -> None:
         now_s = time.monotonic()
         text = f"{exchange.line}: {type(error).__name__}: {error} ({note})"
-        steps = traceback.extract_tb(error.__traceback__)
-        place = next((step for step in reversed(steps) if self._own(step.filename)), steps[-1] if steps else None)
-        self._tell(" ".join(text.split()), f"{place.filename}:{place.lineno}" if place else "")
+        frames = traceback.extract_tb(error.__traceback__)
+        error_frame = next(
+            (frame for frame in reversed(frames) if self._own(frame.filename)), frames[-1] if frames else None
+        )
+        self._tell(" ".join(text.split()), f"{error_frame.filename}:{error_frame.lineno}" if error_frame else "")
         if now_s - self._traceback_at_s >= _TRACEBACK_INTERVAL_S:
             self._traceback_at_s = now_s
             log.error("%s", text, exc_info=error)
@@ -208,7 +224,7 @@ class JsonErrors:
     # -- Flask -------------------------------------------------------------------------------------------------
 
     def _watch_flask(self) -> None:
-        """Hear of exceptions that Flask turns into its 500, once Flask is there; it is not imported for it."""
+        """Subscribe to Flask's exception signal once the app has imported Flask. Never import Flask just for this."""
         if self._flask_seen or "flask" not in sys.modules:
             return
         signal = getattr(sys.modules["flask"], "got_request_exception", None)
@@ -227,6 +243,6 @@ def _flask_raised(sender: Any, exception: Exception, **_: object) -> None:
 
 
 def _is_not_ours(record: logging.LogRecord) -> bool:
-    """Keep Flask from logging an exception a second time, without its id: JsonErrors logs it."""
+    """Filter out Flask's own log record of an exception, because the middleware logs it with its id."""
     exchange = _current.get()
     return exchange is None or not record.exc_info or record.exc_info[1] is not exchange.flask_error

@@ -1,6 +1,6 @@
-"""One call from a gateway, put to a WSGI app as PEP 3333 has it.
+"""Pass a gateway call to a WSGI app, following PEP 3333.
 
-**Bounds**: no more of an answer is read than shows that it is too large.
+Limits: reading a response stops as soon as it exceeds BODY_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -19,32 +19,33 @@ __all__ = ["called"]
 
 
 def called(app: App, call: Call) -> Reply:
-    """Its answer; or whatever it raises."""
-    body, head = bytearray(), []
+    """Return the app's response as a Reply. Exceptions from the app propagate."""
+    body = bytearray()
+    response_heads = []
 
     def start_response(status: str, headers: list[tuple[str, str]], _error: object = None) -> Callable[[bytes], None]:
-        head.append((int(status[:3]), [(str(name), str(value)) for name, value in headers]))
+        response_heads.append((int(status[:3]), [(str(name), str(value)) for name, value in headers]))
         return body.extend
 
     result = app(_environ(call), start_response)
     try:
-        for part in result:
-            body.extend(part)
+        for chunk in result:
+            body.extend(chunk)
             if len(body) > BODY_BYTES_MAX:
                 break
     finally:
         if hasattr(result, "close"):
             result.close()
-    if not head or not 200 <= head[-1][0] <= 599:
+    if not response_heads or not 200 <= response_heads[-1][0] <= 599:
         raise ValueError("the app gave no status from 200 to 599")
-    return within_bounds(Reply(call.id, "done", *head[-1], bytes(body)))
+    return within_bounds(Reply(call.id, "done", *response_heads[-1], bytes(body)))
 
 
 def _environ(call: Call) -> dict[str, Any]:
     headers = {
         "CONTENT_TYPE" if name == "content-type" else f"HTTP_{name.upper().replace('-', '_')}": value
         for name, value in combine_headers(call.headers).items()
-        # With an underscore, a caller's header would pass for the gateway's.
+        # WSGI maps hyphens to underscores, so such a header could spoof one that the gateway sets.
         if "_" not in name
     }
     return {

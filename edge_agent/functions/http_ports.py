@@ -1,11 +1,11 @@
-"""The agent's listening sockets, one for each WSGI app: they stay open whatever becomes of the app's process.
+"""Own the listening socket of each WSGI app, so that the port stays open while the app's process restarts.
 
-The first app has port `http_port`, the next ones the following ports, in the order of the files on the command line;
-which file will turn out to have an app is guessed from its text (`may_have_app`), so that an app keeps its port
-whichever file loads first.
+The first app listens on `http_port`, and further apps on the next ports, in the order of the files on the command line.
+`may_have_app` guesses from a file's text whether it has an app, so that ports do not depend on which file loads first.
 
-**Delivery**: a connection that waits in a backlog survives the app's process, not the agent. **Bounds**: one socket an
-app with a backlog of BACKLOG_MAX; while an app cannot be loaded its callers wait.
+Guarantees: a connection in the listen backlog survives a restart of the app's process, but not of the agent.
+
+Limits: each socket has a backlog of BACKLOG_MAX. Clients wait while an app fails to load.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ log = logging.getLogger("edgewater.functions.http")
 
 @dataclass(frozen=True, slots=True)
 class HttpSettings:
-    """Where apps listen, how large a request's body may be, and how many may be connected to each."""
+    """The listen address of WSGI apps, and each app's limits on body size and connections."""
 
     host: str = "127.0.0.1"
     port: int = 8080
@@ -43,7 +43,7 @@ class HttpSettings:
 
 
 def may_have_app(path: str) -> bool:
-    """Whether the text of a function file gives the name app or application to something."""
+    """Return True if a function file appears to define or import the name `app` or `application`."""
     try:
         return _NAMES_APP.search(locate(Path(path)).read_bytes()) is not None
     except OSError:
@@ -51,56 +51,56 @@ def may_have_app(path: str) -> bool:
 
 
 def listening_socket(host: str, port: int) -> socket.socket:
-    """A socket that listens at `host`:`port` (0: any free one); StopError names both when that cannot be."""
+    """Listen on `host` and `port`, where 0 means any free port. Raise StopError if that fails."""
     try:
         family, kind, protocol, _, address = socket.getaddrinfo(
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )[0]
-        found = socket.socket(family, kind, protocol)
+        listener = socket.socket(family, kind, protocol)
     except OSError as error:
-        raise StopError(f"http_host {quoted(host)} is no address of this machine: {error}") from None
+        raise StopError(f"http_host {quoted(host)} is not an address of this machine: {error}") from None
     try:
-        found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        found.bind(address)
-        found.listen(BACKLOG_MAX)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind(address)
+        listener.listen(BACKLOG_MAX)
     except OSError as error:
-        found.close()
+        listener.close()
         raise StopError(
-            f"cannot serve HTTP at {host} port {port}: {error.strerror or error}; end what uses it, or set http_port "
-            "to another port or to 0 for any free one"
+            f"cannot serve HTTP at {host} port {port}: {error.strerror or error}; stop the program that uses it, or "
+            "set http_port to another port or to 0 for any free one"
         ) from None
-    return found
+    return listener
 
 
 def url_of(listening: socket.socket) -> str:
-    """`http://host:port` of a listening socket."""
+    """Return `http://host:port` for a listening socket."""
     host, port = listening.getsockname()[:2]
     return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
 
 
 class HttpPorts:
-    """Opens a socket when an app is first there, and keeps it until `close`."""
+    """Opens a socket when an app is first loaded, and keeps it open until `release()` or `close()`."""
 
     def __init__(self, settings: HttpSettings, paths: Sequence[str]) -> None:
-        """`paths`: the function files in order."""
+        """`paths` are the function files in command-line order."""
         self.settings = settings
         self._sockets: dict[str, socket.socket] = {}
         self._expected = [path for path in paths if may_have_app(path)]
 
     def open(self, name: str, path: str) -> socket.socket:
-        """The listening socket of function `name` in file `path`. StopError when its port cannot be had."""
-        found = self._sockets.get(name)
-        if found is None:
-            found = self._sockets[name] = listening_socket(self.settings.host, self._port(path))
-            log.info("%s serves %s", url_of(found), name)
+        """Return the listening socket of function `name` in file `path`. Raise StopError if its port is unavailable."""
+        listener = self._sockets.get(name)
+        if listener is None:
+            listener = self._sockets[name] = listening_socket(self.settings.host, self._port(path))
+            log.info("%s serves %s", url_of(listener), name)
             if not self.settings.host.startswith(LOOPBACK):
                 log.warning(
-                    "%s can be reached from other machines (http_host %s), and asks nobody who they are: put a proxy "
-                    "that does in front, or set http_host to 127.0.0.1",
-                    url_of(found),
+                    "%s can be reached from other machines (http_host %s) and has no authentication: put an "
+                    "authenticating proxy in front of it, or set http_host to 127.0.0.1",
+                    url_of(listener),
                     self.settings.host,
                 )
-        return found
+        return listener
 
     def _port(self, path: str) -> int:
         if not self.settings.port:
@@ -113,7 +113,7 @@ class HttpPorts:
         return port
 
     def url(self, name: str) -> str:
-        """Where function `name` is served; empty when it is not."""
+        """Return the URL of function `name`, or an empty string if it does not serve HTTP."""
         return url_of(self._sockets[name]) if name in self._sockets else ""
 
     def release(self, name: str) -> None:
@@ -122,7 +122,6 @@ class HttpPorts:
             listening.close()
 
     def close(self) -> None:
-        """Close all."""
-        for each in self._sockets.values():
-            each.close()
+        for listener in self._sockets.values():
+            listener.close()
         self._sockets.clear()

@@ -1,4 +1,4 @@
-"""The process of a WSGI app: waits for its listening socket, serves it, and reports, until the agent says Stop."""
+"""The main loop of a WSGI app's process: receive the listening socket, serve it and report counters until Stop."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ _INTERVAL_S = 1.0
 
 
 class HttpRunner:
-    """Serves `app` of the file `path`."""
+    """Serves the WSGI app of one function file, both over HTTP and to gateway calls."""
 
     def __init__(self, channel: Channel, path: str, app: object) -> None:
-        """RejectError when `app` is no WSGI app, or waitress is missing."""
+        """Raise RejectError if `app` is not a WSGI app or waitress is not installed."""
         require_waitress()
         self._app = check_app(app, path)
         self._path = path
@@ -33,13 +33,13 @@ class HttpRunner:
         self._lock = threading.Lock()
         self._told: Failed | None = None
 
-    def _tell(self, text: str, place: str) -> None:
-        # From waitress' threads; the last one of each second is told.
+    def _tell(self, text: str, location: str) -> None:
+        # Request threads call this. Only the last failure of each second is reported.
         with self._lock:
-            self._told = Failed(False, text[:TEXT_CHARACTERS_MAX], place)
+            self._told = Failed(False, text[:TEXT_CHARACTERS_MAX], location)
 
     def run(self) -> None:
-        """Until Stop. EOFError or OSError when the agent is gone; SystemExit when the app hangs for good."""
+        """Run until Stop. Raise EOFError or OSError if the agent is gone, and SystemExit if the app is hung."""
         report_at_s = time.monotonic() + _INTERVAL_S
         while True:
             message = self._channel.receive(report_at_s - time.monotonic())
@@ -73,7 +73,9 @@ class HttpRunner:
                 reply = too_late(call) or called(self._service.app, call)
         except Exception as error:  # noqa: BLE001 - an app may raise anything in the middle of its answer
             self._tell(f"{type(error).__name__}: {error}", self._path)
-            reply = failure(call.id, "done", 502, "the app broke off its answer; the device's log has the rest")
+            reply = failure(
+                call.id, "done", 502, "the app failed during its response; see the device's log for details"
+            )
         self._channel.send(reply)
 
     def _listen(self, message: Listen) -> None:
@@ -88,7 +90,7 @@ class HttpRunner:
             tell=self._tell,
         )
         self._service.start()
-        # No pool of the standard library: the process would wait at its end for those that hang.
+        # These are daemon threads, because a ThreadPoolExecutor would wait for hung calls when the process exits.
         for _ in range(THREADS):
             threading.Thread(target=self._answer_all, name="call", daemon=True).start()
 
@@ -96,11 +98,11 @@ class HttpRunner:
         if self._service is None:
             return
         with self._lock:
-            told, self._told = self._told, None
-        if told is not None:
-            self._channel.send(told)
+            pending_failure, self._told = self._told, None
+        if pending_failure is not None:
+            self._channel.send(pending_failure)
         counts = self._service.counts
         self._channel.send(Report(counts.requests, counts.errors_5xx, 0, counts.failing, counts.errors_4xx))
-        if why := self._service.failure():
-            self._channel.send(Failed(False, why, self._path))
+        if reason := self._service.failure():
+            self._channel.send(Failed(False, reason, self._path))
             raise SystemExit(1)

@@ -1,13 +1,17 @@
-"""Serves a WSGI app in its function's process with waitress, on a listening socket that the agent owns.
+"""Serve a WSGI app with waitress, in the function's process, on a listening socket that the agent owns.
 
-The only module that imports waitress, and only when there is an app to serve (extra `edgewater[http]`).
+This is the only module that imports waitress (the `edgewater[http]` extra), and only when there is an app to serve.
 
-**Delivery**: a process that is killed loses the requests under way; new connections wait in the socket's backlog, which
-stays with the agent, and are served by the next process. On Stop the requests in flight are finished.
-**Bounds**: `connections_max` connections (further ones wait in the backlog of BACKLOG_MAX), THREADS requests at once, a
-head of HEAD_BYTES_MAX, a body of `body_bytes_max`, REQUEST_S to send a request, IDLE_S without a byte in either
-direction. When all threads have been busy with the same requests for STUCK_S, the process ends and is started again.
-Gateway calls have THREADS threads of their own, and may run until their timeout. Every refusal is JSON.
+Guarantees: a killed process loses its requests in flight. New connections wait in the socket's backlog, which stays
+with the agent, and the next process serves them. On Stop, requests in flight are completed. Every rejection has a JSON
+body.
+
+Limits:
+- There are at most `connections_max` connections. Further ones wait in a backlog of BACKLOG_MAX.
+- THREADS requests run at once. Gateway calls have THREADS more threads, and may run until their timeout.
+- A request's headers are limited to HEAD_BYTES_MAX and its body to `body_bytes_max`.
+- A client has REQUEST_TIMEOUT_S to send a request. A connection is closed after IDLE_TIMEOUT_S without traffic.
+- If all threads have been busy with the same requests for STUCK_S, the process exits and is restarted.
 """
 
 from __future__ import annotations
@@ -46,15 +50,15 @@ log = logging.getLogger("edgewater.functions.http")
 
 
 def require_waitress() -> None:
-    """RejectError that says what to install when waitress is missing."""
+    """Raise RejectError with installation advice if waitress is missing."""
     try:
-        import waitress.server  # noqa: F401 - whether it is there
+        import waitress.server  # noqa: F401 - only checks that it is installed
     except ImportError:
         raise RejectError("serving HTTP needs waitress; pip install 'edgewater[http]'") from None
 
 
 def check_app(app: object, where: str) -> App:
-    """`app` when it can be called as a WSGI app; RejectError otherwise (an ASGI app, a class, another signature)."""
+    """Return `app` if it is callable as a WSGI app. Raise RejectError for an ASGI app, a class or a wrong signature."""
     if not callable(app) or inspect.isclass(app):
         raise RejectError(f"{where}: app is {quoted(app)}, which cannot be called as a WSGI app")
     if inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(type(app).__call__):
@@ -62,29 +66,29 @@ def check_app(app: object, where: str) -> App:
     try:
         inspect.signature(app).bind({}, None)
     except TypeError:
-        raise RejectError(f"{where}: app does not take (environ, start_response) and so is no WSGI app") from None
+        raise RejectError(f"{where}: app does not take (environ, start_response) and so is not a WSGI app") from None
     except ValueError:
-        pass  # written in C, and says nothing of its arguments
+        pass  # Callables written in C may have no signature.
     return app
 
 
 def own_files(path: str) -> Callable[[str], bool]:
-    """Tells the files of the app at `path`: those in its folder and below that are no installed package's."""
+    """Return a predicate for the app's source files: those under the folder of `path`, except installed packages."""
     folder = str(Path(path).resolve().parent) + "/"
 
-    def own(file: str) -> bool:
+    def is_app_file(file: str) -> bool:
         return file == path or (file.startswith(folder) and "/site-packages/" not in file)
 
-    return own
+    return is_app_file
 
 
 class Service:
-    """One app being served, by waitress' threads; `start`, then ask for `failure` and `counts` now and then."""
+    """Serves one app on waitress threads. Call `start()`, then poll `get_failure()` and `counts`."""
 
     def __init__(
         self, app: App, listening: socket.socket, *, path: str, body_bytes_max: int, connections_max: int, tell: Tell
     ) -> None:
-        """RejectError when waitress is missing."""
+        """Raise RejectError if waitress is not installed."""
         self.counts = Counts()
         self.app = JsonErrors(app, own=own_files(path), counts=self.counts, tell=tell)
         self._server = _server(self.app, listening, self.counts, body_bytes_max, connections_max)
@@ -95,7 +99,7 @@ class Service:
         """For each thread that runs a gateway call, the monotonic time at which the gateway stops waiting."""
 
     def start(self) -> None:
-        """Begin to accept connections."""
+        """Start accepting connections."""
         self._thread.start()
 
     def _run(self) -> None:
@@ -117,11 +121,11 @@ class Service:
             del self._call_deadlines_s[thread]
 
     def failure(self) -> str:
-        """Why this process should end and be started again; empty while all is well."""
+        """Return the reason why this process must be restarted, or an empty string if it is healthy."""
         if self._ended and not self._stopping:
             return "the HTTP server ended"
         if is_stuck(dict(self.counts.running), dict(self._call_deadlines_s), time.monotonic()):
-            return f"all {THREADS} requests under way take longer than {STUCK_S:g} s"
+            return f"all {THREADS} requests in flight take longer than {STUCK_S:g} s"
         return ""
 
     def stop(self) -> bool:
@@ -159,7 +163,7 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
     from waitress.task import ErrorTask, ThreadedTaskDispatcher, WSGITask
 
     class JsonErrorTask(ErrorTask):  # type: ignore[misc]  # waitress has no annotations
-        """Waitress' own refusals (malformed, too large ...), as JSON."""
+        """Formats waitress's own error responses (malformed request, too large and so on) as JSON."""
 
         def execute(self) -> None:
             error = self.request.error
@@ -191,7 +195,7 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
             return header
 
     class Channel(HTTPChannel):  # type: ignore[misc]  # waitress has no annotations
-        """A connection that knows since when its caller has been sending one request."""
+        """A connection that records when the client started to send its current request."""
 
         error_task_class = JsonErrorTask
         task_class = Task
@@ -207,18 +211,18 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
         def received(self, data: bytes) -> bool:
             if self.request is None:
                 self.request_began_s = time.monotonic()
-            taken: bool = super().received(data)
-            return taken
+            accepted: bool = super().received(data)
+            return accepted
 
         def write_soon(self, data: Any) -> int:
             if not self.total_outbufs_len:
-                # The caller's time to take the answer begins now, however long the app took to make it.
+                # The client's idle timeout starts now, however long the app took to produce the response.
                 self.last_activity = time.time()
             written: int = super().write_soon(data)
             return written
 
     class Server(TcpWSGIServer):  # type: ignore[misc]  # waitress has no annotations
-        """Ends connections that are slow in either direction, also while an answer waits for its reader."""
+        """Closes connections that are slow in either direction, even while a response is waiting to be read."""
 
         channel_class = Channel
         stopping = False
@@ -228,12 +232,12 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
                 idle = channel.last_activity < now - IDLE_S and (not channel.requests or channel.total_outbufs_len)
                 slow = channel.request is not None and channel.request_began_s < time.monotonic() - REQUEST_S
                 if idle or slow:
-                    # At once, not by will_close: that waits until the socket takes bytes, which this one may never do.
+                    # Close immediately. `will_close` waits until the socket is writable, which may never happen.
                     channel.handle_close()
 
         @property
         def idle(self) -> bool:
-            """Whether nothing is under way and every answer is sent."""
+            """Whether no request is in flight and every response has been sent."""
             return not any(channel.busy for channel in list(self.active_channels.values()))
 
     # One line for each request that waits for a thread would fill a device's log.
@@ -247,7 +251,7 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
         cleanup_interval=_UPKEEP_S,
         channel_timeout=int(IDLE_S),
         max_request_header_size=HEAD_BYTES_MAX,
-        # Waitress refuses what is as large as its limit. Nothing is written to files: flash wears out.
+        # Waitress rejects a body equal to its limit. Buffers never overflow to files, which would wear out flash.
         max_request_body_size=body_bytes_max + 1,
         inbuf_overflow=body_bytes_max + 1,
         outbuf_overflow=2 * _OUTPUT_BYTES_MAX,
@@ -258,13 +262,15 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
     )
     dispatcher = ThreadedTaskDispatcher()
     dispatcher.set_thread_count(THREADS)
-    place = (listening.family, listening.type, listening.proto, listening.getsockname())
-    return Server(app, {}, True, listening, dispatcher=dispatcher, adj=adjustments, sockinfo=place, bind_socket=False)
+    socket_info = (listening.family, listening.type, listening.proto, listening.getsockname())
+    return Server(
+        app, {}, True, listening, dispatcher=dispatcher, adj=adjustments, sockinfo=socket_info, bind_socket=False
+    )
 
 
 def _refusal(error: Any, body_bytes_max: int) -> str:
     if error.code == 413:
         return f"the body exceeds http_body_bytes_max of {body_bytes_max} bytes"
     if error.code == 431:
-        return f"the request's head exceeds {HEAD_BYTES_MAX} bytes"
+        return f"the request's headers exceed {HEAD_BYTES_MAX} bytes"
     return f"{error.reason}: {error.body}"

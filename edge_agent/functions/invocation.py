@@ -1,8 +1,9 @@
-"""Calls a function when its time or a message has come, and makes batches of what it returns.
+"""Call a function on a timer or with an input, and turn its return values into batches.
 
-The process of a function (`child.py`) and the test kit (`edge_agent/testing.py`) share it, so that a test sees what a
-device does. An error of a call leaves out that call's rows only, a value that cannot be taken itself only. A coroutine
-runs to its end, on one event loop kept for the function."""
+A function's process (`child_main.py`) and the test kit (`edge_agent/testing.py`) share this code, so that tests behave
+like a device. A failed call loses only that call's rows, and an invalid value loses only that value. A coroutine is run
+to completion on an event loop that is kept for the function.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +32,7 @@ _NEVER_S = float("inf")
 
 
 class Work:
-    """Calls one function, and gathers what it returns. Consume each iterator of batches to its end."""
+    """Calls one function and buffers its rows. Callers must exhaust each iterator of batches that it returns."""
 
     def __init__(
         self, name: str, declared: Declared, clock: Clock, *, batch_rows: int, flush_interval_s: float
@@ -52,22 +53,21 @@ class Work:
 
     @property
     def due_s(self) -> float:
-        """When `call` or `flush` is due next."""
+        """The monotonic time at which the next timer call or flush is due."""
         return min(self.next_call_s, self.flush_at_s)
 
     @property
     def notes(self) -> ValueNotes:
-        """What its author is to be told of the values that it returned."""
+        """The warnings about the values that the function has returned."""
         return self._collector.notes
 
     @property
     def rows(self) -> int:
-        """Rows gathered for the next batch."""
         return self._collector.rows
 
     @property
     def missed_by_now(self) -> int:
-        """`missed`, with those that a call under way delays."""
+        """The number of skipped timer calls, including those that the call in progress is delaying."""
         return self.missed + self._late()
 
     def _late(self) -> int:
@@ -75,24 +75,24 @@ class Work:
         return max(0, int((self._clock.monotonic_s() - self.next_call_s) / interval_s)) if interval_s else 0
 
     def call(self) -> Iterator[Batch]:
-        """One call by the timer. Whatever the function raises, and RejectError for what it returned."""
+        """Make one timer call. The function's exceptions propagate, and an invalid result raises RejectError."""
         return self._added(self._call)
 
     def called(self) -> None:
-        """After `call`: the next one is at the first multiple of the interval that is not over already."""
-        left_out = self._late()
-        self.missed += left_out
-        self.next_call_s += (left_out + 1) * self.declaration.interval_s
+        """Schedule the next timer call, skipping and counting the intervals that have passed completely."""
+        skipped = self._late()
+        self.missed += skipped
+        self.next_call_s += (skipped + 1) * self.declaration.interval_s
 
-    def take(self, thing: Deliver | Rows) -> Iterator[Batch]:
-        """One call with a message, or with the rows of another function; errors as `call`."""
-        if isinstance(thing, Deliver):
-            return self._added(self._call, Message(thing.topic, thing.payload, thing.time_us, thing.retained))
-        return self._added(self._call, rows_of_body(thing.body, thing.rows))
+    def take(self, item: Deliver | Rows) -> Iterator[Batch]:
+        """Call the function with a message or with another function's rows. Errors are as for `call_on_timer()`."""
+        if isinstance(item, Deliver):
+            return self._added(self._call, Message(item.topic, item.payload, item.time_us, item.retained))
+        return self._added(self._call, rows_of_body(item.body, item.rows))
 
     def _added(self, call: Callable[..., Any], *arguments: object) -> Iterator[Batch]:
         self.calls += 1
-        began_us = self._clock.time_us()
+        started_us = self._clock.time_us()
         with self.around_call:
             result = call(*arguments)
             if isinstance(result, (types.CoroutineType, Awaitable, AsyncIterator)):
@@ -100,38 +100,38 @@ class Work:
             if isinstance(result, Iterator):
                 # A generator's body is user code too. One row over the limit lets the collector reject the call.
                 result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
-        bodies = self._collector.add(result, began_us)
-        return self._watched(bodies)
+        batches = self._collector.add(result, started_us)
+        return self._watched(batches)
 
-    def _watched(self, bodies: Iterator[Batch]) -> Iterator[Batch]:
-        yield from bodies
+    def _watched(self, batches: Iterator[Batch]) -> Iterator[Batch]:
+        yield from batches
         if not self._collector.rows:
             self.flush_at_s = _NEVER_S
         elif self.flush_at_s == _NEVER_S:
             self.flush_at_s = self._clock.monotonic_s() + self._flush_interval_s
 
     def _awaited(self, result: object) -> object:
-        # Loaded by those who need it only: it is 2 MB.
+        # asyncio costs 2 MB, so it is imported only for async functions.
         import asyncio
 
         if self._loop is None:
             self._loop = asyncio.Runner()
 
-        async def finished() -> object:
+        async def await_result() -> object:
             if isinstance(result, AsyncIterator):
                 return [row async for row in result]
-            assert isinstance(result, Awaitable), "as the caller found"
+            assert isinstance(result, Awaitable), "the caller has checked the type"
             return await result
 
-        return self._loop.run(finished())
+        return self._loop.run(await_result())
 
     def flush(self) -> Iterator[Batch]:
-        """What is gathered, as a batch for each stream."""
+        """Yield the buffered rows as one batch per stream."""
         self.flush_at_s = _NEVER_S
         yield from self._collector.flush()
 
     def close(self) -> None:
-        """End the event loop, if there is one."""
+        """Close the event loop, if there is one."""
         if self._loop is not None:
             self._loop.close()
             self._loop = None

@@ -1,15 +1,16 @@
-"""What the agent and a function's process say to each other, over a socket pair.
+"""The protocol between the agent and a function's process, which runs over a socket pair.
 
-A frame is 4 bytes of length (little-endian) and a msgpack array whose first element is the message's tag:
+A frame is a 4-byte little-endian length followed by a msgpack array whose first element is the message's tag.
 
-    agent -> function   Load (what to run), Answer (to one Batch, in order), Deliver (an MQTT message), Rows (a batch of
-                        another function), Listen (with the socket of a WSGI app), Call (from a gateway), Stop
-    function -> agent   Loaded, Batch, Taken (one Deliver or Rows is done with), Failed (one call, or loading), Noted
-                        (for the log), Report (counters, about once a second), Reply (to a Call), Stopped
+    agent -> function   Load, BatchAck, TopicInput, StreamInput, Listen, Call (from a gateway), Stop
+    function -> agent   Loaded, FunctionBatch, InputAck, FunctionFailure, ValueWarning, CounterReport (about once a
+    second), Reply (to a Call), Stopped
 
-**Delivery**: a batch is the spool's when its Answer says so; a message is done with when it is Taken, whatever the
-function made of it. **Bounds**: FUNCTION_FRAME_BYTES_MAX, checked on the
-length before anything of that size is buffered; a peer that breaks the rules is told nothing and ended.
+Guarantees: a batch is in the spool once its BatchAck reports no rejection. An input is finished once its InputAck is
+sent, whatever the outcome of the call.
+
+Limits: a frame's length is checked against FUNCTION_FRAME_BYTES_MAX before the frame is buffered. A process that
+violates the protocol is killed without a reply.
 """
 
 from __future__ import annotations
@@ -58,8 +59,11 @@ TEXT_CHARACTERS_MAX = 2000
 
 
 class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
-    """Run the function `name` (empty: the first declared) of the file or, with `builtin`, of the module `path`; with
-    `check` say what it declares and end."""
+    """Asks the process to run the function `name`, or the first declared function if `name` is empty.
+
+    `path` is a file, or the name of a module if `builtin` is set. With `check`, the process only reports the
+    declarations and exits.
+    """
 
     builtin: bool
     path: str
@@ -70,13 +74,13 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
 
 
 class Answer(msgspec.Struct, array_like=True, tag="answer", frozen=True):
-    """The oldest unanswered batch was accepted, or (`refused` says why) can never be."""
+    """The oldest unacknowledged batch was accepted, or was permanently rejected for the reason in `refused`."""
 
     refused: str = ""
 
 
 class Deliver(msgspec.Struct, array_like=True, tag="deliver", frozen=True):
-    """An MQTT message for a function on_topic, with the time at which the agent had it."""
+    """An MQTT message for an `on_topic` function, with the time at which the agent received it."""
 
     topic: str
     payload: bytes
@@ -85,7 +89,7 @@ class Deliver(msgspec.Struct, array_like=True, tag="deliver", frozen=True):
 
 
 class Rows(msgspec.Struct, array_like=True, tag="rows", frozen=True):
-    """A batch that the spool has accepted, for a function on_stream: its encoded body as the function sent it."""
+    """A spooled batch for an `on_stream` function. `body` is encoded exactly as the producing function sent it."""
 
     stream: str
     rows: int
@@ -93,22 +97,22 @@ class Rows(msgspec.Struct, array_like=True, tag="rows", frozen=True):
 
 
 class Listen(msgspec.Struct, array_like=True, tag="listen", frozen=True):
-    """Serve the WSGI app at the listening socket whose descriptor comes with this frame (SCM_RIGHTS)."""
+    """Asks the process to serve its WSGI app on the listening socket that is passed with this frame (SCM_RIGHTS)."""
 
     body_bytes_max: int
     connections_max: int = 100
 
 
 class Stop(msgspec.Struct, array_like=True, tag="stop", frozen=True):
-    """Call no more, send what is gathered, end."""
+    """Asks the process to stop calling the function, send its buffered rows and exit."""
 
 
 class Stopped(msgspec.Struct, array_like=True, tag="stopped", frozen=True):
-    """The process has sent all its rows after Stop. It has not started on any message that is not Taken."""
+    """The process has sent all its rows after Stop. It has not started on any unacknowledged input."""
 
 
 class Loaded(msgspec.Struct, array_like=True, tag="loaded", frozen=True):
-    """The function `name` is about to be called; `functions` are all that its file declares, by name."""
+    """The file has loaded and the function `name` is about to run. `functions` has all declarations of the file."""
 
     name: str
     functions: dict[str, Declaration]
@@ -116,7 +120,7 @@ class Loaded(msgspec.Struct, array_like=True, tag="loaded", frozen=True):
 
 
 class Batch(msgspec.Struct, array_like=True, tag="batch", frozen=True):
-    """The encoded body of one batch, and the trace of the Call that it came of."""
+    """The encoded body of one batch, with the trace id of the gateway call that produced it, if any."""
 
     stream: str
     rows: int
@@ -125,11 +129,11 @@ class Batch(msgspec.Struct, array_like=True, tag="batch", frozen=True):
 
 
 class Taken(msgspec.Struct, array_like=True, tag="taken", frozen=True):
-    """The oldest Deliver or Rows is done with."""
+    """The process has finished with its oldest input."""
 
 
 class Failed(msgspec.Struct, array_like=True, tag="failed", frozen=True):
-    """Something went wrong in user code; `place` is file and line. A failure of loading ends the process."""
+    """An error in user code. `place` is `file:line`. After an error during loading, the process exits."""
 
     loading: bool
     text: str
@@ -137,17 +141,26 @@ class Failed(msgspec.Struct, array_like=True, tag="failed", frozen=True):
 
 
 class Noted(msgspec.Struct, array_like=True, tag="noted", frozen=True):
-    """Something that the function's author should know of the values that it returns; `place` is file and line."""
+    """A warning about a value that the function returned. `place` is `file:line`."""
 
     text: str
     place: str
 
 
 class Report(msgspec.Struct, array_like=True, tag="report", frozen=True):
-    """Counters since the process began, and whether what was done last failed; `held` rows wait in the process until
-    the agent has answered for earlier ones. Of a WSGI app: `calls` are requests, `failed` those answered with 500 and
-    above, `refused` those answered with 400 to 499. `left_out` values could not be taken, and `trouble` says why where
-    the last call had one. `buffered` counts all rows that are not sent yet, including `held`."""
+    """Counters since the process started.
+
+    Attributes:
+        calls: The number of calls, or of requests for a WSGI app.
+        failed: The number of failed calls, or of 5xx responses for a WSGI app.
+        missed: The number of skipped timer calls.
+        failing: Whether the most recent call failed.
+        refused: The number of 4xx responses of a WSGI app.
+        held: The rows that are held back until the agent acknowledges earlier batches.
+        left_out: The number of invalid values that were dropped.
+        trouble: Why a value of the most recent call was dropped, if one was.
+        buffered: All rows that have not been sent yet, including `held`.
+    """
 
     calls: int
     failed: int
@@ -168,7 +181,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def encode(message: FromAgent | FromFunction) -> bytes:
-    """One frame."""
+    """Return `message` as a length-prefixed frame. Raise LimitError if it is too large."""
     data = _encoder.encode(message)
     if len(data) > limits.FUNCTION_FRAME_BYTES_MAX:
         raise LimitError("frame bytes", len(data), limits.FUNCTION_FRAME_BYTES_MAX, "return fewer rows at once")
@@ -176,7 +189,7 @@ def encode(message: FromAgent | FromFunction) -> bytes:
 
 
 def decode_from_function(data: bytes) -> FromFunction:
-    """The message in a frame that a function's process sent; DecodeError when there is none."""
+    """Decode a frame from a function's process. Raise DecodeError if it is invalid."""
     try:
         message: FromFunction = _from_function.decode(data)
     except UNREADABLE as error:
@@ -185,13 +198,13 @@ def decode_from_function(data: bytes) -> FromFunction:
 
 
 class FrameReader:
-    """Cuts a stream of bytes into frames."""
+    """Splits a byte stream into frames."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The frames that are whole with `data`; DecodeError as soon as a length is over the limit."""
+        """Add `data` and return the completed frames. Raise DecodeError as soon as a length exceeds the limit."""
         self._buffer += data
         frames = []
         start = 0
@@ -210,7 +223,7 @@ class FrameReader:
 
 
 class Channel:
-    """The function's end: sends by waiting, receives with a time limit."""
+    """The function's end of the socket. Sending blocks, and receiving has a timeout."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
@@ -218,15 +231,18 @@ class Channel:
         self._reader = FrameReader()
         self._received: list[FromAgent] = []
         self.descriptors: list[int] = []
-        """Those that came with frames; whoever handles such a frame takes its own."""
+        """File descriptors that arrived with frames. The handler of such a frame removes its descriptor."""
 
     def send(self, message: FromFunction) -> None:
-        """Send one message; waits while the agent does not read. OSError when the agent is gone."""
+        """Send a message, blocking while the agent is not reading. Raise OSError if the agent is gone."""
         with self._sending:
             self._connection.sendall(encode(message))
 
     def receive(self, timeout_s: float) -> FromAgent | None:
-        """The next message, or None after `timeout_s` seconds. EOFError when the agent is gone."""
+        """Return the next message, or None if none is complete within `timeout_s`.
+
+        Raise EOFError if the agent is gone.
+        """
         if not self._received:
             readable, _, _ = select.select([self._connection], [], [], max(0.0, timeout_s))
             if not readable:

@@ -1,10 +1,13 @@
-"""Loads a function file, or a module that comes with Edgewater, and finds what it declares.
+"""Load a function file or a built-in module, and collect the functions that it declares.
 
-Runs in the function's process and in the test kit; the agent never imports user code, it only looks whether it would
-compile (`check_syntax`). A WSGI application under the name `app` or `application` is a function too, named as its file.
+Loading happens in the function's process and in the test kit. The agent never imports user code; it only checks that
+the file compiles (`check_syntax`). A WSGI app named `app` or `application` also counts as a function, and is named
+after its file.
 
-**Delivery**: the version is the digest of the very bytes that are run, so a row names the code that made it.
-**Bounds**: a file of at most FILE_BYTES_MAX; what it does when it is imported is its own business and process.
+Guarantees: the version is the digest of exactly the bytes that are executed, so each row identifies the code that
+produced it.
+
+Limits: a file has at most FILE_BYTES_MAX bytes. Its import-time code is not restricted, but runs in its own process.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ _NOTHING_DECLARED = (
 
 @dataclass(frozen=True, slots=True)
 class Declared:
-    """One function and what its decorator said, or a WSGI application."""
+    """A function or WSGI app, together with its declaration."""
 
     call: Callable[..., Any]
     declaration: Declaration
@@ -55,13 +58,13 @@ class Declared:
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """The functions of one file by name, in order, and its version (8 bytes)."""
+    """The functions of one file by name, in order, and the file's 8-byte version."""
 
     functions: dict[str, Declared]
     version: bytes
 
     def function(self, name: str) -> tuple[str, Declared]:
-        """The function `name`, or the first one for an empty name; RejectError when there is none."""
+        """Return the named function, or the first one if `name` is empty. Raise RejectError if it does not exist."""
         chosen = name or next(iter(self.functions))
         if chosen not in self.functions:
             raise RejectError(f"function {chosen} is gone from its file; it declares {', '.join(self.functions)}")
@@ -70,56 +73,56 @@ class Program:
     @property
     def app(self) -> Callable[..., Any] | None:
         """The WSGI application of the file, if it has one."""
-        return next((each.call for each in self.functions.values() if each.declaration.http), None)
+        return next((declared.call for declared in self.functions.values() if declared.declaration.http), None)
 
     @property
     def declarations(self) -> dict[str, Declaration]:
-        """What its decorators said, by function."""
+        """The declarations by function name."""
         return {name: declared.declaration for name, declared in self.functions.items()}
 
 
 def _is_wsgi(value: object) -> bool:
-    """Whether `value` can be called as a WSGI application is: with two arguments."""
+    """Return True if `value` looks like a WSGI app: an undecorated callable that takes two arguments."""
     if isinstance(value, type) or not callable(value) or declaration_of(value) is not None:
         return False
     code = getattr(value, "__code__", None)
     return code is None or code.co_argcount == 2
 
 
-def _application(module: types.ModuleType, taken: dict[str, Declared]) -> dict[str, Declared]:
-    for each in _APP_NAMES:
-        if each in vars(module) and _is_wsgi(vars(module)[each]):
+def _application(module: types.ModuleType, functions: dict[str, Declared]) -> dict[str, Declared]:
+    for attribute in _APP_NAMES:
+        if attribute in vars(module) and _is_wsgi(vars(module)[attribute]):
             stem = module.__name__.rpartition(".")[2]
-            name = check_function(f"{stem}.app" if stem in taken else stem)
-            return {name: Declared(vars(module)[each], Declaration(http=True))}
+            name = check_function(f"{stem}.app" if stem in functions else stem)
+            return {name: Declared(vars(module)[attribute], Declaration(http=True))}
     return {}
 
 
 def _program(module: types.ModuleType, source: bytes, where: str) -> Program:
-    found: dict[str, Declared] = {}
+    functions: dict[str, Declared] = {}
     for name, value in list(vars(module).items()):
         declaration = declaration_of(value)
         if declaration is not None and getattr(value, "__module__", None) == module.__name__:
-            found[check_function(name)] = Declared(value, declaration)
-    found |= _application(module, found)
-    if not found:
+            functions[check_function(name)] = Declared(value, declaration)
+    functions |= _application(module, functions)
+    if not functions:
         raise RejectError(_NOTHING_DECLARED.format(where))
-    program = Program(found, version_of(source))
-    if circle := cycle_text(program.declarations):
-        raise RejectError(f"{where}: {circle}")
+    program = Program(functions, version_of(source))
+    if cycle := cycle_text(program.declarations):
+        raise RejectError(f"{where}: {cycle}")
     return program
 
 
 def _nearest(path: Path) -> str:
-    """What a person may have meant by a path that leads nowhere."""
+    """Return a hint about which file the user may have meant by a path that does not exist."""
     import difflib
 
     try:
-        names = [each.name for each in path.parent.iterdir() if each.suffix == ".py"]
+        names = [entry.name for entry in path.parent.iterdir() if entry.suffix == ".py"]
     except OSError:
         return f"there is no folder {path.parent}; check the path"
-    near = difflib.get_close_matches(path.name, names, n=1)
-    return f"did you mean {path.parent / near[0]}?" if near else "check the path"
+    close_matches = difflib.get_close_matches(path.name, names, n=1)
+    return f"did you mean {path.parent / close_matches[0]}?" if close_matches else "check the path"
 
 
 def _read(path: Path) -> bytes:
@@ -136,14 +139,14 @@ def _read(path: Path) -> bytes:
 
 
 def check_syntax(path: Path) -> None:
-    """Look whether the file can be a function file, without running anything of it. StopError with file and line."""
+    """Check that the file compiles and has a usable name, without running it. Raise StopError with file and line."""
     try:
         source = _read(path)
         _check_stem(path)
         compile(source, str(path), "exec", dont_inherit=True)
     except SyntaxError as error:
-        at = f"{path}:{error.lineno}" if error.lineno else str(path)
-        raise StopError(f"{at}: {type(error).__name__}: {error.msg}; fix the file, then start again") from None
+        location = f"{path}:{error.lineno}" if error.lineno else str(path)
+        raise StopError(f"{location}: {type(error).__name__}: {error.msg}; fix the file, then start again") from None
     except ValueError as error:
         raise StopError(f"{path}: {error}; a function file is Python source") from None
     except RejectError as error:
@@ -159,9 +162,10 @@ def _check_stem(path: Path) -> None:
 
 
 def load_file(path: Path) -> Program:
-    """Run the file at `path` as a module named after it, with its folder on the import path as for a script.
+    """Execute the file as a module named after it, with its folder on `sys.path` as for a script.
 
-    Raises RejectError when it declares nothing, StopError when it cannot be read, and whatever the file itself raises.
+    Raise RejectError if it declares no function, and StopError if it cannot be read. The file's own exceptions
+    propagate.
     """
     _check_stem(path)
     source = _read(path)
@@ -178,27 +182,28 @@ def load_file(path: Path) -> Program:
 
 @contextlib.contextmanager
 def _run_returns() -> Iterator[None]:
-    """Make Flask's `app.run()` return at once, as it does under `flask run`: a file may call it without asking
-    whether it is the main program."""
-    before = os.environ.get(_FLASK_RUNS)
+    """Make Flask's `app.run()` return immediately, as under `flask run`, because a file may call it without a
+    `__main__` guard.
+    """
+    previous = os.environ.get(_FLASK_RUNS)
     os.environ[_FLASK_RUNS] = "true"
     try:
         yield
     finally:
-        if before is None:
+        if previous is None:
             del os.environ[_FLASK_RUNS]
         else:
-            os.environ[_FLASK_RUNS] = before
+            os.environ[_FLASK_RUNS] = previous
 
 
 def load_module(module: types.ModuleType) -> Program:
-    """The functions of a module that is imported already."""
+    """Return the functions of a module that is already imported."""
     file = getattr(module, "__file__", None)
     return _program(module, Path(file).read_bytes() if file else b"", f"module {module.__name__}")
 
 
 def load_builtin(name: str) -> Program:
-    """The functions of a module of this package, for instance `host`."""
+    """Return the functions of a built-in module, such as `host`."""
     module = importlib.import_module(f"{__package__}.{name}")
     assert module.__file__ is not None, "built-in functions are files"
     return _program(module, Path(module.__file__).read_bytes(), f"built-in {name}")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass
 
+from edgewater.text.plurals import count_of
+
 __all__ = ["Losses"]
 
 log = logging.getLogger("edgewater.functions")
@@ -21,10 +23,12 @@ class Losses:
         """Record rows that a function returned and that will never reach the spool."""
         if count:
             self.rows += count
-            log.warning("%d rows of function %s were not accepted and are lost: %s", count, function, reason)
+            log.warning(
+                "lost %s of function %s that the spool had not accepted: %s", count_of(count, "row"), function, reason
+            )
 
     def add_messages(self, count: int, function: str, reason: str) -> None:
         """Record messages that the agent received and that a function will never process."""
         if count:
             self.messages += count
-            log.warning("%d messages for function %s are lost: %s", count, function, reason)
+            log.warning("lost %s for function %s: %s", count_of(count, "message"), function, reason)

@@ -1,11 +1,13 @@
-"""What waits for functions: MQTT messages and rows of other functions, on their way to a function's process.
+"""Bounded queues for the inputs of functions: MQTT messages and the rows of other functions.
 
-The network thread of MQTT puts messages in, the main thread takes them out; neither ever waits for a function.
+The MQTT network thread adds messages and the main thread removes them. Neither thread ever waits for a function.
 
-**Delivery**: at most once: nothing here survives the agent, and a message whose call was cut short is gone.
-**Bounds**: for each function MESSAGES_MAX things of WAITING_BYTES_MAX together; then the oldest is dropped, counted
-as missed. A message over MESSAGE_BYTES_MAX is not taken, counted likewise. Of TOPICS_KNOWN_MAX topics a function's
-latest message is known again when the broker repeats it.
+Guarantees: delivery is at most once. The queues do not survive the agent, and a message whose call was interrupted is
+lost.
+
+Limits: each function's queue holds MESSAGES_MAX inputs and QUEUED_BYTES_MAX bytes. Beyond that, the oldest input is
+dropped and counted as missed, as is any message larger than MESSAGE_BYTES_MAX. Repeated retained messages are
+recognized for the TRACKED_TOPICS_MAX most recent topics of each function.
 """
 
 from __future__ import annotations
@@ -29,42 +31,42 @@ TOPICS_KNOWN_MAX = 1000
 assert WAITING_BYTES_MAX > limits.BODY_RAW_BYTES_MAX > MESSAGE_BYTES_MAX
 
 
-def _size(thing: Deliver | Rows) -> int:
-    return len(thing.body) if isinstance(thing, Rows) else len(thing.topic) + len(thing.payload)
+def _size(item: Deliver | Rows) -> int:
+    return len(item.body) if isinstance(item, Rows) else len(item.topic) + len(item.payload)
 
 
 class Mailbox:
-    """What waits for one function, oldest first."""
+    """The queued inputs of one function, oldest first."""
 
     def __init__(self) -> None:
         self._things: deque[Deliver | Rows] = deque()
         self._bytes = 0
         self._latest: OrderedDict[str, int] = OrderedDict()
-        """Topic -> hash of its latest payload, the latest topic last."""
+        """The hash of each topic's latest payload. The most recently used topic comes last."""
         self.missed = 0
 
     def __len__(self) -> int:
         return len(self._things)
 
-    def put(self, thing: Deliver | Rows) -> None:
-        """Let `thing` wait; the oldest are dropped where there is no room."""
-        self._things.append(thing)
-        self._bytes += _size(thing)
+    def put(self, item: Deliver | Rows) -> None:
+        """Queue an input, dropping the oldest ones if the mailbox is full."""
+        self._things.append(item)
+        self._bytes += _size(item)
         self._trim()
 
-    def put_back(self, things: Sequence[Deliver | Rows]) -> None:
+    def put_back(self, items: Sequence[Deliver | Rows]) -> None:
         """Return unprocessed messages to the front of the queue, in their order."""
-        self._things.extendleft(reversed(things))
-        self._bytes += sum(map(_size, things))
+        self._things.extendleft(reversed(items))
+        self._bytes += sum(map(_size, items))
         self._trim()
 
     def keep_matching(self, topic: str, reads: str) -> int:
         """Drop the messages that do not match this trigger, count them as missed, and return their number."""
         before = len(self._things)
         self._things = deque(
-            thing
-            for thing in self._things
-            if (thing.stream == reads if isinstance(thing, Rows) else topic and matches(topic, thing.topic))
+            item
+            for item in self._things
+            if (item.stream == reads if isinstance(item, Rows) else topic and matches(topic, item.topic))
         )
         self._bytes = sum(map(_size, self._things))
         dropped = before - len(self._things)
@@ -73,7 +75,7 @@ class Mailbox:
 
     def forget_delivered(self) -> None:
         """Accept retained messages again, except on topics that still have a message in the queue."""
-        queued = {thing.topic for thing in self._things if isinstance(thing, Deliver)}
+        queued = {item.topic for item in self._things if isinstance(item, Deliver)}
         self._latest = OrderedDict((topic, payload) for topic, payload in self._latest.items() if topic in queued)
 
     def _trim(self) -> None:
@@ -82,29 +84,29 @@ class Mailbox:
             self.missed += 1
 
     def message(self, message: Deliver) -> None:
-        """Let a message wait, unless it tells nothing new: brokers repeat what they keep at each subscription."""
+        """Queue a message unless it is a retained duplicate. Brokers resend retained messages on every subscription."""
         if len(message.payload) > MESSAGE_BYTES_MAX:
             self.missed += 1
             return
-        payload = hash(message.payload)
-        known = self._latest.pop(message.topic, None)
-        self._latest[message.topic] = payload
+        payload_hash = hash(message.payload)
+        previous_hash = self._latest.pop(message.topic, None)
+        self._latest[message.topic] = payload_hash
         if len(self._latest) > TOPICS_KNOWN_MAX:
             self._latest.popitem(last=False)
-        if not message.retained or payload != known:
+        if not message.retained or payload_hash != previous_hash:
             self.put(message)
 
     def take(self) -> Deliver | Rows | None:
-        """The oldest, or None."""
+        """Remove and return the oldest input, or None if the mailbox is empty."""
         if not self._things:
             return None
-        thing = self._things.popleft()
-        self._bytes -= _size(thing)
-        return thing
+        item = self._things.popleft()
+        self._bytes -= _size(item)
+        return item
 
 
 class Mailboxes:
-    """The mailboxes of all functions that wait for messages or rows, by function name; for all threads."""
+    """The mailboxes of all `on_topic` and `on_stream` functions, by function name. It is thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -112,14 +114,14 @@ class Mailboxes:
         self._streams: dict[str, tuple[str, Mailbox]] = {}
 
     def open(self, function: str, *, topic: str = "", reads: str = "") -> Mailbox:
-        """The mailbox of `function`, which from now on takes messages on the filter `topic`, or rows of `reads`."""
+        """Return the mailbox of `function`, which from now on collects messages on `topic` or rows of `reads`."""
         with self._lock:
-            known = self._topics.get(function) or self._streams.get(function)
-            mailbox = Mailbox() if known is None else known[1]
-            for places, what in ((self._topics, topic), (self._streams, reads)):
-                places.pop(function, None)
-                if what:
-                    places[function] = what, mailbox
+            existing = self._topics.get(function) or self._streams.get(function)
+            mailbox = Mailbox() if existing is None else existing[1]
+            for registry, trigger in ((self._topics, topic), (self._streams, reads)):
+                registry.pop(function, None)
+                if trigger:
+                    registry[function] = trigger, mailbox
             return mailbox
 
     def close(self, function: str) -> None:
@@ -134,15 +136,15 @@ class Mailboxes:
     def hand_over(self, old_name: str, new_name: str) -> None:
         """Pass a mailbox to a new version of its function, which has not seen any retained message yet."""
         with self._lock:
-            for places in (self._topics, self._streams):
-                if old_name in places:
-                    places[old_name][1].forget_delivered()
-                    places[new_name] = places.pop(old_name)
+            for registry in (self._topics, self._streams):
+                if old_name in registry:
+                    registry[old_name][1].forget_delivered()
+                    registry[new_name] = registry.pop(old_name)
 
-    def put_back(self, mailbox: Mailbox, things: Sequence[Deliver | Rows]) -> None:
+    def put_back(self, mailbox: Mailbox, items: Sequence[Deliver | Rows]) -> None:
         """Return unprocessed messages to the front of `mailbox`."""
         with self._lock:
-            mailbox.put_back(things)
+            mailbox.put_back(items)
 
     def keep_matching(self, mailbox: Mailbox, topic: str, reads: str) -> int:
         """Drop the messages in `mailbox` that do not match this trigger, and return their number."""
@@ -151,33 +153,36 @@ class Mailboxes:
 
     @property
     def filters(self) -> tuple[str, ...]:
-        """The topic filter of each function that waits for messages."""
+        """The topic filter of each `on_topic` function."""
         with self._lock:
             return tuple(topic for topic, _ in self._topics.values())
 
     def reads(self, stream: str) -> bool:
-        """Whether some function reads `stream`."""
+        """Return True if any function reads `stream`."""
         return any(reads == stream for reads, _ in tuple(self._streams.values()))
 
     def message(self, message: Deliver, filters: tuple[str, ...] = ()) -> bool:
-        """Let a message wait for each function that wants it; whether there is one. `filters`: only for these, since
-        others get a copy of their own. For the network thread."""
-        wanted = False
+        """Queue a message for each function whose filter matches, and return True if there was one.
+
+        If `filters` is given, only those subscriptions are considered, because the broker sends the others their own
+        copy. The network thread calls this.
+        """
+        matched = False
         with self._lock:
             for topic_filter, mailbox in self._topics.values():
                 if (not filters or topic_filter in filters) and matches(topic_filter, message.topic):
-                    wanted = True
+                    matched = True
                     mailbox.message(message)
-        return wanted
+        return matched
 
     def rows(self, rows: Rows) -> None:
-        """Let an accepted batch wait for each function that reads its stream."""
+        """Queue an accepted batch for each function that reads its stream."""
         with self._lock:
             for reads, mailbox in self._streams.values():
                 if reads == rows.stream:
                     mailbox.put(rows)
 
     def take(self, mailbox: Mailbox) -> Deliver | Rows | None:
-        """The oldest thing in `mailbox`, or None."""
+        """Remove and return the oldest input of `mailbox`, or None if it is empty."""
         with self._lock:
             return mailbox.take()

@@ -1,11 +1,13 @@
-"""One function's process, seen from the agent: started, listened to, answered, ended, started again.
+"""The agent's handle on one function's process: start it, exchange messages with it, stop it and restart it.
 
-**Delivery**: an answer goes to the process that sent the batch, never to the one after it (`run_number`). A message
-whose call may have started is never delivered again and counts as missed; the process's other messages are kept.
-**Bounds**: at most IN_HAND_MAX messages are at a process, and none is sent while an earlier one does not fit the
-socket. A process that breaks the protocol - a frame over its limit, more than UNANSWERED_MAX batches of a stream
-without an answer - is killed and started again with back-off: RESTART_MIN_S, doubling to RESTART_MAX_S, reset after
-RAN_WELL_S."""
+Guarantees: an acknowledgement goes to the process that sent the batch, never to its successor (`run_number`). A message
+whose call may have started is never delivered again and counts as missed. The process's other messages are kept.
+
+Limits: a process holds at most INPUTS_IN_FLIGHT_MAX inputs, and gets no more while the socket's buffer is full. A
+process that violates the protocol (an oversized frame, or more than UNACKED_BATCHES_MAX unacknowledged batches of a
+stream) is killed. The restart backoff doubles from RESTART_MIN_S to RESTART_MAX_S, and is reset after a run of
+HEALTHY_RUN_S.
+"""
 
 from __future__ import annotations
 
@@ -55,8 +57,8 @@ _LOADING_GRACE_S = 0.2
 _RESTARTS = Backoff(RESTART_MIN_S, RESTART_MAX_S)
 _RECEIVE_BYTES = 256 * 1024
 ROOT = Path(__file__).resolve().parents[2]
-# -I: neither the environment nor the current folder decides what is imported; so the package's place is given.
-# -u: what a function prints is in the log when it is printed, not when a buffer is full.
+# -I keeps the environment and the current folder from affecting imports, so the package's path is passed explicitly. -u
+# makes a function's output appear in the log immediately.
 _BOOT = (
     "import sys; sys.path.insert(0, sys.argv[1]); from edge_agent.functions.child_main import main; "
     "main(int(sys.argv[2]), int(sys.argv[3]))"
@@ -64,63 +66,62 @@ _BOOT = (
 
 
 class Process(Protocol):
-    """A function's process: its id is its own, and its group's, until `wait` has returned."""
+    """A function's OS process. Its pid, which is also its group id, is not reused until `wait()` has returned."""
 
     pid: int
 
     def kill_group(self) -> None:
-        """End it and what it has started (in its group), at once; nothing when it has ended."""
+        """Kill the process and its process group. Do nothing if it has already exited."""
 
     def wait(self) -> int | None:
-        """Its exit status (negative: the signal that ended it), after its end; None when nobody knows."""
+        """Wait for the process and return its exit status: negative for a signal, or None if it is unknown."""
 
 
 Start = Callable[[], tuple[Process, socket.socket]]
 
 
 class FreshProcess(subprocess.Popen[bytes]):
-    """A process started afresh, by the agent itself."""
+    """A function's process that the agent started as a new interpreter, without the fork server."""
 
     def kill_group(self) -> None:
-        """As `Process` says."""
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self.pid, signal.SIGKILL)
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A function file, or with `builtin` a module of this package."""
+    """A function file, or the name of a module in this package if `builtin` is set."""
 
     path: str
     builtin: bool = False
 
 
 def functions_environment() -> dict[str, str]:
-    """The agent's environment without its brokers' URLs: their passwords are not the functions' business."""
+    """Return the agent's environment without the broker URLs, so that functions cannot see their passwords."""
     return {name: value for name, value in os.environ.items() if not (name.startswith("EDGEWATER_") and "://" in value)}
 
 
 def start_process() -> tuple[FreshProcess, socket.socket]:
-    """A new child (`child.py`) in a session of its own, and the agent's end of its socket."""
-    ours, theirs = socket.socketpair()
-    with theirs:
-        descriptor = theirs.fileno()
+    """Start `child_main.py` in a new session, and return the process and the agent's end of its socket."""
+    agent_end, child_end = socket.socketpair()
+    with child_end:
+        descriptor = child_end.fileno()
         process = FreshProcess(
             [sys.executable, "-I", "-u", "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
             pass_fds=(descriptor,),
             stdin=subprocess.DEVNULL,
-            # What a function prints is for people to read: it goes where the agent's log goes.
+            # A function's output goes to stderr, together with the agent's log.
             stdout=2,
             start_new_session=True,
             env=functions_environment(),
         )
-    ours.setblocking(False)
-    return process, ours
+    agent_end.setblocking(False)
+    return process, agent_end
 
 
 @dataclass(slots=True)
 class FunctionProcess:
-    """One function of one source; `name` is empty until the first process of the source told which it is."""
+    """One function and its current process. `name` is empty until the source's first process has reported it."""
 
     source: Source
     name: str
@@ -140,11 +141,11 @@ class FunctionProcess:
     finished: bool = False
     """Whether the process has confirmed that it sent everything after Stop."""
     unanswered: deque[str] = field(default_factory=deque)
-    """The streams of its batches that are not answered for, in order."""
+    """The stream of each unacknowledged batch, oldest first."""
     submitted_rows: int = 0
-    """Rows of all its batches that nobody has answered for, those of ended processes too."""
+    """The rows in all unacknowledged batches, including those of earlier processes."""
     held_rows: int = 0
-    """Rows that wait at the process, since the spool has not taken the ones before."""
+    """The rows that the process holds back because the spool has not accepted its earlier batches."""
     buffered_rows: int = 0
     """A lower bound for the rows that the process has not sent yet, from its last report."""
     calls: int = 0
@@ -153,23 +154,23 @@ class FunctionProcess:
     refused: int = 0
     left_out: int = 0
     trouble: str = ""
-    """Why its last call has less rows than it returned values."""
+    """Why values of the most recent call were dropped, if any were."""
     rows: int = 0
     last_error: str = ""
     declaration: Declaration | None = None
     mailbox: Mailbox | None = None
     given: deque[Deliver | Rows] = field(default_factory=deque)
-    """Messages that were sent to the process and are not Taken yet, oldest first."""
+    """The inputs that were sent to the process and are not yet acknowledged, oldest first."""
     call_deadlines_s: dict[str, float] = field(default_factory=dict)
     """The deadlines of gateway calls in flight, by call id."""
     lost: int = 0
-    """Messages that ended with a process of this function."""
+    """The number of messages that were lost when a process of this function ended."""
     not_run: str = ""
     """Why another function of the same file is not run."""
     duplicates: set[str] = field(default_factory=set)
     """Functions of the same file that are not run because another file uses their names."""
     unheard: bool = False
-    """It is not to run, and what it sent before it was ended is not taken."""
+    """True if the function must not run. Anything that its process sent before it was killed is ignored."""
     topic_refused: str = ""
     """Why the broker does not let the agent subscribe to the function's topic."""
     process: Process | None = None
@@ -178,10 +179,12 @@ class FunctionProcess:
     unsent: bytearray = field(default_factory=bytearray)
 
     def start(self, now_s: float) -> socket.socket:
-        """Start the process; the socket to listen at."""
+        """Start the process, and return the socket to poll."""
         self.process, self.connection = self.start_process()
         self.reader = FrameReader()
-        self.state, self.started_at_s, self.unanswered = "starting", now_s, deque()
+        self.state = "starting"
+        self.started_at_s = now_s
+        self.unanswered = deque()
         self.unsent.clear()
         self.run_number += 1
         self.starts += 1
@@ -192,24 +195,25 @@ class FunctionProcess:
         return self.connection
 
     def send(self, message: FromAgent) -> None:
-        """Tell the process something; one that is gone is noticed elsewhere, and one that does not read keeps the rest
-        waiting in `unsent` (see `send_unsent`)."""
+        """Send a message without blocking. Bytes that do not fit stay in `unsent`. A dead process is detected
+        elsewhere.
+        """
         if self.connection is not None:
             self.unsent += encode(message)
             self.send_unsent()
 
-    def listen(self, listening: socket.socket, bounds: Listen) -> None:
-        """Hand the process the listening socket of its WSGI app; the agent keeps it too."""
+    def listen(self, listening: socket.socket, message: Listen) -> None:
+        """Pass the listening socket of its WSGI app to the process. The agent keeps the socket open too."""
         if self.connection is not None:
             try:
-                # The first frame after Load, which the process has read: the socket's buffer is empty.
-                socket.send_fds(self.connection, [encode(bounds)], [listening.fileno()])
+                # This is the first frame after Load, which the process has read, so the socket's buffer is empty.
+                socket.send_fds(self.connection, [encode(message)], [listening.fileno()])
             except OSError as error:
-                self.last_error = f"does not take its listening socket: {error}"
+                self.last_error = f"cannot pass the listening socket to its process: {error}"
                 self.kill()
 
     def send_unsent(self) -> None:
-        """Send what did not fit the socket's buffer, as far as it fits now."""
+        """Send as many of the buffered bytes as the socket accepts now."""
         while self.unsent and self.connection is not None:
             try:
                 sent = self.connection.send(self.unsent)
@@ -217,14 +221,13 @@ class FunctionProcess:
                 return
             except OSError as error:
                 if self.state != "stopping":  # A stopping process exits without waiting for its last answers.
-                    self.last_error = f"does not listen: {error}"
+                    self.last_error = f"cannot write to its process: {error}"
                 self.unsent.clear()
                 return
             del self.unsent[:sent]
 
     @property
     def in_hand(self) -> int:
-        """The number of messages at the process."""
         return len(self.given)
 
     @property
@@ -240,17 +243,16 @@ class FunctionProcess:
 
     @property
     def takes_more(self) -> bool:
-        """Whether the process may be given another message."""
         return self.state == "running" and self.in_hand < IN_HAND_MAX and not self.unsent
 
     @property
     def problem(self) -> str:
-        """What troubles it now; nothing when all is well."""
+        """The function's current problem, or an empty string if it is healthy."""
         return self.last_error or self.trouble or self.topic_refused or self.not_run
 
     @property
     def missed_in_all(self) -> int:
-        """Calls that the timer left out, and messages that never came to a call."""
+        """The number of skipped timer calls plus the number of missed messages."""
         return self.missed + self.missed_messages
 
     @property
@@ -258,10 +260,10 @@ class FunctionProcess:
         """Messages that were dropped from the mailbox or whose call was cut short."""
         return self.lost + (0 if self.mailbox is None else self.mailbox.missed)
 
-    def give(self, thing: Deliver | Rows) -> None:
-        """Give the process a message or rows, when `takes_more`."""
-        self.given.append(thing)
-        self.send(thing)
+    def give(self, item: Deliver | Rows) -> None:
+        """Send a message or rows to the process. Check `can_accept_input` first."""
+        self.given.append(item)
+        self.send(item)
 
     def give_call(self, call: Call) -> None:
         """Send the process a gateway call."""
@@ -278,8 +280,10 @@ class FunctionProcess:
         return unprocessed, lost
 
     def receive(self) -> list[FromFunction]:
-        """What the process said. EOFError when it is gone, DecodeError when it breaks the protocol."""
-        assert self.connection is not None, "nobody listens to a process without a connection"
+        """Return the messages that have arrived. Raise EOFError if the process is gone, DecodeError on a protocol
+        violation.
+        """
+        assert self.connection is not None, "only a connected process is read from"
         try:
             data = self.connection.recv(_RECEIVE_BYTES)
         except BlockingIOError:
@@ -293,7 +297,7 @@ class FunctionProcess:
         for message in messages:
             if isinstance(message, Taken):
                 if not self.given:
-                    raise DecodeError("the process has taken messages that it was not given")
+                    raise DecodeError("the process acknowledged a message that it was never sent")
                 self.given.popleft()
             elif isinstance(message, Reply):
                 self.call_deadlines_s.pop(message.id, None)
@@ -306,26 +310,28 @@ class FunctionProcess:
         return messages
 
     def answer(self, run_number: int, refused: str) -> None:
-        """Answer the oldest batch of run `run_number`, if that one still runs."""
+        """Acknowledge the oldest batch of run `run_number`, unless that process has ended."""
         if run_number == self.run_number and self.connection is not None:
             self.unanswered.popleft()
             self.send(Answer(refused))
 
-    def stop(self, now_s: float, patience_s: float) -> None:
-        """Ask the process to send its rows and exit within `patience_s`. A second call can only shorten that time."""
+    def stop(self, now_s: float, timeout_s: float) -> None:
+        """Ask the process to send its rows and exit within `timeout_s`. A second call can only shorten that time."""
         if self.process is None:
             self.state = "stopped"
             return
         if self.state != "stopping":
             self.state = "stopping"
             self.send(Stop())
-        self.stop_by_s = min(self.stop_by_s, now_s + patience_s)
+        self.stop_by_s = min(self.stop_by_s, now_s + timeout_s)
         # A file that is still loading has no rows. If its Loaded is already on the way, `mark_loaded` extends this.
-        self.kill_at_s = min(self.kill_at_s, now_s + (patience_s if self.loaded else min(patience_s, _LOADING_GRACE_S)))
+        self.kill_at_s = min(self.kill_at_s, now_s + (timeout_s if self.loaded else min(timeout_s, _LOADING_GRACE_S)))
 
     def mark_loaded(self, version: bytes) -> None:
         """Note that the process has loaded its file and may be calling the function."""
-        self.loaded, self.version, self.kill_at_s = True, version, self.stop_by_s
+        self.loaded = True
+        self.version = version
+        self.kill_at_s = self.stop_by_s
         if self.state != "stopping":
             self.state = "running"
 
@@ -335,12 +341,12 @@ class FunctionProcess:
             self.kill_at_s = min(self.kill_at_s, now_s + _EXIT_TIMEOUT_S)
 
     def kill(self) -> None:
-        """End the process and what it has started, at once."""
+        """Kill the process and its process group."""
         if self.process is not None:
             self.process.kill_group()
 
     def ended(self, now_s: float) -> int | None:
-        """After its socket was closed: end the process for good, and say when to start the next. Its exit status."""
+        """Close the socket, kill and reap the process, schedule its restart, and return its exit status."""
         assert self.process is not None, "only a process that was started can end"
         if self.connection is not None:
             self.connection.close()

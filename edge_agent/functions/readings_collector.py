@@ -1,23 +1,24 @@
-"""Turns what a function returned into batches of rows, checked value by value on the device.
+"""Validate a function's return values and collect them into batches.
 
-For the stream `readings` (`ts`, `name`, `value` as float64) a call returns one of
+For the stream `readings` (`ts`, `name`, and `value` as float64), a call may return:
 
     None                             no rows
     a value                          one reading, named after the function
-    {name: value, ...}               one each, stamped with the time at which the call began; a dataclass likewise
-    [(name, value), ...]             likewise; any iterable of them, or a generator, will do
-    [(ts, name, value), ...]         with times of their own: numbers since 1970 UTC, or aware datetimes
-    readings(...)                    columns, for those who have thousands of rows in arrays already
+    {name: value, ...}               one reading per item, timestamped at the start of the call; also a dataclass
+    [(name, value), ...]             the same; any iterable or generator works
+    [(ts, name, value), ...]         readings with their own timestamps: Unix times or aware datetimes
+    readings(...)                    columns, for thousands of rows that are already in arrays
 
-`reading_values.py` says what a value is: a number, nothing, or a text, which goes to the stream `readings_text`.
+`edgewater/protocol/reading_values.py` defines the valid values. Strings go to the stream `readings_text`.
 
-For any other stream a mapping or a dataclass is one row, column -> value, and an iterable of them is rows; see
-`table_rows.py` and, for what a column may hold, `cell.py`. A column `ts`, where a row has one, is its time.
+For any other stream, a mapping or dataclass is one row, and an iterable of them is several rows. A `ts` column is the
+row's timestamp. See `table_collector.py`, and `value_conversion.py` for the column types.
 
-**Delivery**: pure. A value that cannot be taken is left out, and told. `add` takes the rows of a call or, with
-RejectError where they are no rows, none of them.
-**Bounds**: a batch of single rows is full at `batch_rows` rows or 256 KiB of names; of columns, at BULK_ROWS_MAX rows;
-a call has CALL_ROWS_MAX single rows.
+Guarantees: an invalid value is dropped with a warning. If the result does not have the shape of rows, `add()` raises
+RejectError and keeps none of the call's rows.
+
+Limits: a batch is full at `batch_rows` rows or 256 KiB of names, or at BULK_ROWS_MAX rows for `readings(...)`. A call
+may return at most CALL_ROWS_MAX individual rows.
 """
 
 from __future__ import annotations
@@ -42,36 +43,37 @@ from .value_warnings import ValueNotes
 __all__ = ["BULK_ROWS_MAX", "Collector", "ReadingsCollector", "collector"]
 
 BULK_ROWS_MAX = 16_384
-"""Rows of one batch cut from `readings`: 278 KiB at 17 bytes a row, and so below BATCH_BYTES_MAX uncompressed."""
+"""The rows per batch for `readings(...)`. At 17 bytes per row this is 278 KiB, below BATCH_BYTES_MAX even uncompressed.
+"""
 _NAME_BYTES_MAX = 256 * 1024
 _TIME_US_PLAIN = range(10**14, 10**17)
-"""Times that are in microseconds by their magnitude."""
+"""The range of timestamps whose magnitude shows that they are in microseconds."""
 
 GivenRow = tuple[object, object, object]
-"""Time (None: that of the call), name and value as the function gave them."""
+"""An unvalidated (timestamp, name, value). A timestamp of None means the time of the call."""
 
 
 class Collector(Protocol):
-    """Gathers the rows of one function until there is a batch worth sending."""
+    """Buffers the rows of one function until they fill a batch."""
 
     notes: ValueNotes
 
     @property
     def rows(self) -> int:
-        """Rows gathered and not yet taken."""
+        """The number of buffered rows."""
         ...
 
     def add(self, result: object, ts_us: int) -> Iterator[Batch]:
-        """Take the rows of one call that began at `ts_us`, and give the batches that are full now."""
+        """Add the result of a call that started at `ts_us`, and yield the batches that become full."""
         ...
 
     def flush(self) -> Iterator[Batch]:
-        """What is gathered, in a batch for each stream."""
+        """Yield the buffered rows as one batch per stream."""
         ...
 
 
 def collector(function: str, stream: str, batch_rows: int) -> Collector:
-    """What gathers the rows that `function` returns for `stream`."""
+    """Return the appropriate collector for `stream`."""
     if stream == READINGS:
         return ReadingsCollector(batch_rows, function)
     return TableCollector(function, stream, batch_rows)
@@ -79,13 +81,13 @@ def collector(function: str, stream: str, batch_rows: int) -> Collector:
 
 def _own_stream(what: str, function: str) -> RejectError:
     return RejectError(
-        f"{what} is no reading; return a value, a mapping name -> value or pairs (name, value), or give function "
+        f"{what} is not a reading; return a value, a mapping name -> value or pairs (name, value), or give function "
         f"{function} a stream of its own for rows with columns, as stream={quoted(function + '_rows')}"
     )
 
 
 def rows_of(result: object, function: str) -> Iterator[GivenRow]:
-    """The rows of a call's `result` (see the module); RejectError where they are none."""
+    """Yield the readings in a call's result. Raise RejectError if it has none of the shapes listed above."""
     if is_row(result):
         for name, value in fields_of(result).items():
             yield None, name, value
@@ -97,9 +99,9 @@ def rows_of(result: object, function: str) -> Iterator[GivenRow]:
         return
     if isinstance(result, bytes) or not isinstance(result, Iterable):
         raise _own_stream(f"function {function} returned {quoted(result)}, which", function)
-    for number, row in enumerate(result):
-        if number >= CALL_ROWS_MAX:
-            raise LimitError(f"rows of one call of function {function}", number + 1, CALL_ROWS_MAX, "return fewer")
+    for index, row in enumerate(result):
+        if index >= CALL_ROWS_MAX:
+            raise LimitError(f"rows of one call of function {function}", index + 1, CALL_ROWS_MAX, "return fewer")
         if not isinstance(row, (tuple, list)) or len(row) not in (2, 3):
             raise _own_stream(f"row {quoted(row)}, not (name, value) or (ts, name, value),", function)
         yield (None, *row) if len(row) == 2 else (row[0], row[1], row[2])
@@ -111,7 +113,6 @@ def _narrowed(codes: array[int], entries: int) -> array[int]:
 
 
 def encoded(ts: array[int], names: tuple[str, ...], codes: array[int], values: array[float]) -> Batch:
-    """One batch of the stream type `readings`."""
     body = wire.encode_columns(
         [columns.timestamps("ts", ts), columns.dictionary("name", codes, names), columns.floats("value", values)]
     )
@@ -119,7 +120,7 @@ def encoded(ts: array[int], names: tuple[str, ...], codes: array[int], values: a
 
 
 class ReadingsCollector:
-    """Gathers rows of the stream `readings`, and texts for `readings_text`, until there is a batch worth sending."""
+    """Buffers numbers for the stream `readings` and strings for `readings_text` until they fill a batch."""
 
     def __init__(self, batch_rows: int, function: str) -> None:
         self.notes = ValueNotes(function)
@@ -137,13 +138,13 @@ class ReadingsCollector:
 
     @property
     def rows(self) -> int:
-        """Rows gathered and not yet taken."""
+        """The number of buffered rows."""
         return len(self._ts) + self._texts.rows
 
     def add(self, result: object, ts_us: int) -> Iterator[Batch]:
-        """Take the rows of one call, and give the batches that are full now.
+        """Add the result of a call, and yield the batches that become full.
 
-        The rows are checked before the first batch is given; consume the iterator to its end.
+        All rows are validated before the first batch is yielded. The caller must exhaust the iterator.
         """
         if result is None:
             return iter(())
@@ -151,11 +152,11 @@ class ReadingsCollector:
             return self._bulk(result, ts_us)
         numbers: list[tuple[int, str, float]] = []
         texts: list[tuple[int, str, str]] = []
-        for given in list(rows_of(result, self._function)):
+        for raw_reading in list(rows_of(result, self._function)):
             try:
-                ts, name, number, text = self._checked(given, ts_us)
+                ts, name, number, text = self._checked(raw_reading, ts_us)
             except RejectError as error:
-                self.notes.leave_out(given[1], error)
+                self.notes.leave_out(raw_reading[1], error)
                 continue
             if number is not None:
                 numbers.append((ts, name, number))
@@ -167,8 +168,8 @@ class ReadingsCollector:
         for ts, name, text in rows:
             yield from self._texts.add({"name": name, "value": text}, ts)
 
-    def _checked(self, given: GivenRow, clock_us: int) -> tuple[int, str, float | None, str | None]:
-        ts, name, value = given
+    def _checked(self, raw_reading: GivenRow, clock_us: int) -> tuple[int, str, float | None, str | None]:
+        ts, name, value = raw_reading
         if ts is None:
             ts = clock_us
         elif type(ts) is not int or ts not in _TIME_US_PLAIN:
@@ -209,7 +210,7 @@ class ReadingsCollector:
             yield encoded(times[part], rows.names, rows.codes[part], rows.values[part])
 
     def flush(self) -> Iterator[Batch]:
-        """What is gathered, in a batch for each of the two streams."""
+        """Yield the buffered rows as one batch for each of the two streams."""
         if self._ts:
             yield self._take()
         yield from self._texts.flush()

@@ -1,16 +1,18 @@
-"""The agent's side of its functions: one process each, watched by one selector in the agent's main thread.
+"""Start, monitor and restart the function processes, using one selector in the agent's main thread.
 
-A source (a file, or a built-in) is started once without a name; its process says which functions the source declares
-and becomes the first of them; one process is started for each of the others. MQTT messages (`message`, from the network
-thread) and accepted batches of streams that a function reads go to the functions that want them, through `mailbox.py`.
+Each source (a file or a built-in module) is first started without a function name. That process reports which functions
+the source declares and runs the first one. One more process is then started for each other function. MQTT messages and
+accepted batches reach the functions that subscribe to them through `mailbox.py`. `reloads.py` describes how a file is
+reloaded.
 
-**Delivery**: a batch is handed to `submit`, and the process is answered when `answer` is called for it. While the spool
-is full each function waits with its last batches, and those end with the agent: `tell_lost` says how many rows.
-Messages, and rows for functions on_stream, are given at most once: what waits ends with the agent, and a message whose
-call is cut short ends with its process. Both are counted in `losses`. `reloads.py` describes how a file is reloaded.
-**Bounds**: FUNCTIONS_MAX functions; each holds up to eight batches here, and messages as `mailbox.py` says. Processes
-are children of the calling thread, and die with it: call everything but `answer`, `message`, `subscribed` and `wake`
-from the main thread.
+Guarantees: each batch is passed to `submit`, and acknowledged to its process when `acknowledge_batch()` is called.
+While the spool is full, each function blocks with its last batches, which are lost if the agent stops. Inputs are
+delivered at most once: queued inputs are lost with the agent, and an input whose call is interrupted is lost with its
+process. All these losses are counted in `losses`.
+
+Limits: there are at most FUNCTIONS_MAX functions, each with up to eight unacknowledged batches per stream and a bounded
+mailbox. The processes die with the thread that started them. So only `acknowledge_batch()`, `on_message()`,
+`on_subscription_result()` and `wake()` may be called from threads other than the main thread.
 """
 
 from __future__ import annotations
@@ -48,7 +50,10 @@ log = logging.getLogger("edgewater.functions")
 
 
 class Token(NamedTuple):
-    """Whom to answer, in which of its runs, for how many rows; and the batch, where functions read its stream."""
+    """Identifies the process to which a batch must be acknowledged.
+
+    `batch` is set only if a function reads its stream.
+    """
 
     function: FunctionProcess
     run_number: int
@@ -57,17 +62,17 @@ class Token(NamedTuple):
 
 
 Submit = Callable[[Token, str, bytes, Batch], None]
-"""(token for the answer, function name, its version, the batch)"""
+"""Receives the token for the acknowledgement, the function's name, its version and the batch."""
 Want = Callable[[tuple[str, ...]], None]
-"""Called in the main thread with all topic filters that functions wait for, when there are new ones."""
+"""Receives all topic filters of the functions whenever they change. It is called in the main thread."""
 
 
 def _nobody_subscribes(_filters: tuple[str, ...]) -> None:
-    """Where there is no MQTT, as in tests of processes."""
+    """Do nothing. This is the default where there is no MQTT connection, as in tests."""
 
 
 class Supervisor:
-    """Runs the functions of some sources until `stop`."""
+    """Runs the functions of the given sources until `stop()` is called."""
 
     def __init__(
         self,
@@ -97,7 +102,7 @@ class Supervisor:
         self._answers: deque[tuple[Token, str]] = deque()
         self._subscriptions: deque[tuple[str, str]] = deque()
         self._unloaded: dict[str, str] = {}
-        """Source -> why it could not be loaded; while none of all sources was ever loaded."""
+        """The load error of each source. Errors are recorded only until any source has loaded."""
         self._loaded_once = False
         self._stopping = False
         self._stop_by_s = float("inf")
@@ -114,36 +119,42 @@ class Supervisor:
     # -- from other threads ------------------------------------------------------------------------------------
 
     def answer(self, token: Token, refused: str) -> None:
-        """The batch of `token` was accepted, or refused for good. May be called from any thread."""
+        """Record that a batch was accepted, or permanently rejected for the reason `refused`. This is thread-safe."""
         self._answers.append((token, refused))
         self.wake()
 
     def message(self, topic: str, payload: bytes, retained: bool = False, filters: tuple[str, ...] = ()) -> None:
-        """An MQTT message came, for the subscriptions to `filters` where the broker says so. May be called from any
-        thread; never waits for a function."""
+        """Queue an MQTT message for the functions. This is thread-safe and never waits for a function.
+
+        `filters` are the subscriptions that the message matched, if the broker reports them.
+        """
         if self._mailboxes.message(Deliver(topic, payload, self._clock.time_us(), retained), filters):
             self.wake()
 
     def subscribed(self, topic_filter: str, refused: str) -> None:
-        """The broker took the subscription to a filter, or refused it. May be called from any thread."""
+        """Record that the broker granted a subscription, or denied it for the reason `refused`. This is thread-safe."""
         self._subscriptions.append((topic_filter, refused))
         self.wake()
 
     def wake(self) -> None:
         """Make `poll` return. May be called from any thread, and from a signal handler."""
-        # Full: it returns anyway. Closed: the sender outlives the functions, and may still hear from the broker.
+        # If the socket is full, `poll` returns anyway. It may also be closed, because the sender outlives the functions
+        # and can still receive messages.
         with contextlib.suppress(OSError):
             self._wake_send.send(b"\0")
 
     @property
     def wake_descriptor(self) -> int:
-        """Writing a byte here wakes `poll`; for signal.set_wakeup_fd."""
+        """The descriptor for `signal.set_wakeup_fd`. Writing a byte to it wakes `poll`."""
         return self._wake_send.fileno()
 
     # -- from the main thread ----------------------------------------------------------------------------------
 
     def poll(self, timeout_s: float) -> None:
-        """Start what is due, take what has come, answer what was answered; waits `timeout_s` at most for it."""
+        """Run one iteration: start due processes, read their messages, and forward acknowledgements and inputs.
+
+        Wait at most `timeout_s` for activity.
+        """
         now_s = self._clock.monotonic_s()
         self._start_and_kill(now_s)
         for key, events in self._selector.select(max(0.0, min(timeout_s, self._pause_s(now_s)))):
@@ -182,8 +193,8 @@ class Supervisor:
                 function.kill()
             elif function.state == "starting" and now_s >= function.started_at_s + LOAD_PATIENCE_S:
                 function.last_error = (
-                    f"its file {function.source.path} did not finish loading in {LOAD_PATIENCE_S:g} s; put what runs "
-                    'on, as a server or a loop, under if __name__ == "__main__"'
+                    f"its file {function.source.path} did not finish loading in {LOAD_PATIENCE_S:g} s; put "
+                    'long-running code, such as a server or a loop, under if __name__ == "__main__"'
                 )
                 function.kill()
 
@@ -193,10 +204,10 @@ class Supervisor:
         self.wake()
 
     def give(self, function: FunctionProcess) -> None:
-        """Give a function what waits for it, and listen for room in its socket where it did not fit."""
+        """Send a function its queued inputs, and poll its socket for writability if some bytes did not fit."""
         if function.mailbox is not None:
-            while function.takes_more and (thing := self._mailboxes.take(function.mailbox)) is not None:
-                function.give(thing)
+            while function.takes_more and (item := self._mailboxes.take(function.mailbox)) is not None:
+                function.give(item)
         if function.connection is not None:
             events = selectors.EVENT_READ | (selectors.EVENT_WRITE if function.unsent else 0)
             if self._selector.get_key(function.connection).events != events:
@@ -212,9 +223,9 @@ class Supervisor:
                     log.warning("function %s: %s", function.name, function.topic_refused)
 
     def _pause_s(self, now_s: float) -> float:
-        due = [f.start_at_s for f in self.functions if f.state == "waiting" and not self._stopping]
-        due += [f.kill_at_s for f in self.functions if f.process is not None]
-        due += [f.started_at_s + LOAD_PATIENCE_S for f in self.functions if f.state == "starting"]
+        due = [function.start_at_s for function in self.functions if function.state == "waiting" and not self._stopping]
+        due += [function.kill_at_s for function in self.functions if function.process is not None]
+        due += [function.started_at_s + LOAD_PATIENCE_S for function in self.functions if function.state == "starting"]
         return min(due, default=float("inf")) - now_s
 
     def _listen(self, function: FunctionProcess) -> None:
@@ -233,9 +244,12 @@ class Supervisor:
             function.submitted_rows += message.rows
             function.held_rows = max(0, function.held_rows - message.rows)
             function.buffered_rows = max(0, function.buffered_rows - message.rows)
-            kept = message if self._mailboxes.reads(message.stream) else None
+            batch_for_readers = message if self._mailboxes.reads(message.stream) else None
             self._submit(
-                Token(function, function.run_number, message.rows, kept), function.name, function.version, message
+                Token(function, function.run_number, message.rows, batch_for_readers),
+                function.name,
+                function.version,
+                message,
             )
         elif isinstance(message, Reply):
             self.replied(message)
@@ -256,14 +270,19 @@ class Supervisor:
             function.expect_exit(self._clock.monotonic_s())
 
     def _reported(self, function: FunctionProcess, report: Report) -> None:
-        calls_well = report.calls > 0 and report.failed == function.failed
-        runs_well = self._clock.monotonic_s() - function.started_at_s >= RAN_WELL_S
-        if (calls_well or runs_well) and not report.failing:
-            # Whatever it was, its cause is gone.
+        no_new_failures = report.calls > 0 and report.failed == function.failed
+        has_run_long_enough = self._clock.monotonic_s() - function.started_at_s >= RAN_WELL_S
+        if (no_new_failures or has_run_long_enough) and not report.failing:
+            # The function has recovered from its last error.
             function.last_error = ""
-        function.calls, function.failed, function.missed = report.calls, report.failed, report.missed
-        function.refused, function.held_rows, function.buffered_rows = report.refused, report.held, report.buffered
-        function.left_out, function.trouble = report.left_out, report.trouble
+        function.calls = report.calls
+        function.failed = report.failed
+        function.missed = report.missed
+        function.refused = report.refused
+        function.held_rows = report.held
+        function.buffered_rows = report.buffered
+        function.left_out = report.left_out
+        function.trouble = report.trouble
 
     def _loaded(self, function: FunctionProcess, message: Loaded) -> None:
         self._loaded_once = True
@@ -275,7 +294,11 @@ class Supervisor:
             function.mark_loaded(message.version)
             return
         declaration = message.functions.get(function.name)
-        problem = "it does not say what it is" if declaration is None else self._listens(function, declaration)
+        problem = (
+            "its process reported no declaration for it"
+            if declaration is None
+            else self._listens(function, declaration)
+        )
         if problem:
             function.last_error = problem
             log.error("function %s: %s", function.name, problem)
@@ -284,8 +307,8 @@ class Supervisor:
         function.mark_loaded(message.version)
         if function.declaration is not None and function.declaration.http:
             settings = self._ports.settings
-            bounds = Listen(settings.body_bytes_max, settings.connections_max)
-            function.listen(self._ports.open(function.name, function.source.path), bounds)
+            listen_message = Listen(settings.body_bytes_max, settings.connections_max)
+            function.listen(self._ports.open(function.name, function.source.path), listen_message)
         else:
             self._ports.release(function.name)
         log.info("function %s of version %s runs", function.name, function.version.hex())
@@ -293,9 +316,9 @@ class Supervisor:
     def _add_functions(self, first: FunctionProcess, message: Loaded) -> None:
         """Name the first process of a source, and add the other functions that the source declares."""
         first.name = message.name
-        taken = {other.name for other in self.functions if other is not first and not other.unheard}
+        names_in_use = {other.name for other in self.functions if other is not first and not other.unheard}
         for name in message.functions:
-            if name in taken:
+            if name in names_in_use:
                 first.duplicates.add(name)
                 first.not_run = f"another file has a function {name} too; rename one of them"
                 log.error("function file %s: %s", first.source.path, first.not_run)
@@ -303,7 +326,9 @@ class Supervisor:
                     self._end_unheard(first)
                     break
             elif name != first.name and len(self.functions) >= FUNCTIONS_MAX:
-                first.not_run = f"function {name} is not run: an agent has {FUNCTIONS_MAX}; start another agent"
+                first.not_run = (
+                    f"function {name} is not run: the limit is {FUNCTIONS_MAX} per agent; start another agent"
+                )
                 log.error("function file %s: %s", first.source.path, first.not_run)
             elif name != first.name:
                 self.functions.append(self._function(first.source, name))
@@ -318,20 +343,23 @@ class Supervisor:
             self._want(self._mailboxes.filters)
 
     def _end_unheard(self, function: FunctionProcess) -> None:
-        """It began to run when it was loaded: its first rows may have come with that message."""
+        """Kill a function and ignore its output.
+
+        It started when it loaded, so its first rows may already have arrived.
+        """
         function.unheard = True
         function.stop(self._clock.monotonic_s(), 0.0)
         function.kill()
 
     def _listens(self, function: FunctionProcess, declaration: Declaration) -> str:
-        """Let a function hear what it wants to; or why it must not."""
+        """Open the mailbox for a function's trigger. Return why the trigger is not allowed, or an empty string."""
         others = {
             other.name: other.declaration
             for other in self.functions
             if other is not function and other.declaration is not None and other.state != "stopped"
         }
-        if declaration.reads and (circle := cycle_text({**others, function.name: declaration})):
-            return circle
+        if declaration.reads and (cycle := cycle_text({**others, function.name: declaration})):
+            return cycle
         if declaration.topic:
             try:
                 check_filter(declaration.topic)
@@ -355,8 +383,8 @@ class Supervisor:
         elif topic:
             self.resubscribe(topic)
 
-    def _ended(self, function: FunctionProcess, broken: str) -> None:
-        assert function.connection is not None, "heard of it on its connection"
+    def _ended(self, function: FunctionProcess, protocol_error: str) -> None:
+        assert function.connection is not None, "the exit was detected on this connection"
         self._selector.unregister(function.connection)
         stopping = function.state == "stopping"
         status = function.ended(self._clock.monotonic_s())
@@ -364,10 +392,12 @@ class Supervisor:
             log.warning("function %s was stopped before its call had finished; that call has no result", function.name)
         self._reclaim(function)
         if not stopping:
-            function.last_error = broken or function.last_error or f"ended with status {status}"
-            pause_s = function.start_at_s - self._clock.monotonic_s()
+            function.last_error = protocol_error or function.last_error or f"ended with status {status}"
+            restart_delay_s = function.start_at_s - self._clock.monotonic_s()
             name = function.name or function.source.path
-            log.warning("function %s: process ended (%s); next start in %.1f s", name, broken or status, pause_s)
+            log.warning(
+                "function %s: process ended (%s); next start in %.1f s", name, protocol_error or status, restart_delay_s
+            )
             if not self._loaded_once and not function.name:
                 self._unloaded.setdefault(function.source.path, f"{name}: {function.last_error}")
 
@@ -381,7 +411,7 @@ class Supervisor:
         function.buffered_rows = function.held_rows = 0
 
     def stop(self) -> None:
-        """Ask all processes to send what they have and to end; go on with `poll` until `ended`."""
+        """Ask all processes to send their rows and exit. Keep calling `poll()` until `has_stopped` is true."""
         self._stopping = True
         self._stop_by_s = self._clock.monotonic_s() + STOP_PATIENCE_S
         for function in self.functions:
@@ -389,19 +419,22 @@ class Supervisor:
 
     @property
     def unloadable(self) -> str:
-        """Why none of all sources could be loaded at its first start; nothing while one was, or still may be."""
-        if self._loaded_once or len(self._unloaded) < len({each.source.path for each in self.functions}):
+        """The load errors if every source failed at its first start.
+
+        It is empty if any source has loaded or still may.
+        """
+        if self._loaded_once or len(self._unloaded) < len({function.source.path for function in self.functions}):
             return ""
         return "; ".join(self._unloaded.values())
 
     @property
     def settled(self) -> bool:
-        """Whether each function has been started and runs, or has failed at it."""
+        """Whether every function is either running or has failed to start."""
         return all(function.state not in ("new", "starting") for function in self.functions)
 
     @property
     def ended(self) -> bool:
-        """After `stop`: whether no process is left, and the spool has their last rows or the time for that is over."""
+        """After `stop()`, whether all processes have exited and their last rows are spooled or have timed out."""
         if any(function.process is not None for function in self.functions):
             return False
         unspooled = any(function.submitted_rows for function in (*self.functions, *self._reloads.unspooled))
@@ -409,7 +442,7 @@ class Supervisor:
 
     @property
     def deserted(self) -> bool:
-        """Whether every function has ended for good."""
+        """Whether every function has stopped permanently."""
         return all(function.state == "stopped" and function.process is None for function in self.functions)
 
     def tell_lost(self) -> None:
@@ -424,7 +457,7 @@ class Supervisor:
                 self.losses.add_messages(len(function.mailbox), function.name, "the agent stopped")
 
     def close(self) -> None:
-        """Kill what still runs, and close the selector and the listening sockets."""
+        """Kill the remaining processes, and close the selector and the listening sockets."""
         self._ports.close()
         for function in self.functions:
             if function.process is not None:
@@ -437,7 +470,7 @@ class Supervisor:
 
     @property
     def problem(self) -> str:
-        """What troubles the first function that something troubles; nothing when all is well."""
+        """The problem of the first unhealthy function, or an empty string if all are healthy."""
         for function in self.functions:
             if error := self._get_problem(function):
                 return f"function {function.name or function.source.path}: {error}"
@@ -447,7 +480,7 @@ class Supervisor:
         return function.problem or self._reloads.problem(function.source)
 
     def states(self) -> list[dict[str, Any]]:
-        """For the status file: one entry a function."""
+        """Return each function's entry for the status file."""
         return [
             describe_function(
                 function,

@@ -1,12 +1,15 @@
-"""Rows of streams other than `readings`: from mappings and dataclasses to columns of their own type.
+"""Collect mappings and dataclasses into typed columns, for streams other than `readings`.
 
-A column's type is that of its first value in this process; of a dataclass, what its annotation says. A column of
-integers that meets a float becomes one of floats; other mixtures are errors. A column that a row has not is null there.
+A column's type comes from its dataclass annotation, or else from its first value in this process. An unannotated
+integer column is widened to float when it gets a float. Other type mixtures are errors. A column that is missing from a
+row is null.
 
-**Delivery**: pure. A value that its column cannot hold is null there, and told. `TableCollector.add` takes the rows of
-a call or, with RejectError where they are no rows, none of them.
-**Bounds**: a batch is full at `batch_rows` rows or BATCH_BYTES; a row has ROW_BYTES_MAX and _COLUMNS_MAX columns; a
-function has COLUMNS_KNOWN_MAX columns; a call CALL_ROWS_MAX rows."""
+Guarantees: a value that its column cannot hold becomes null, with a warning. If the result does not have the shape of
+rows, `TableCollector.add` raises RejectError and keeps none of the call's rows.
+
+Limits: a batch is full at `batch_rows` rows or BATCH_BYTES. A row is limited by ROW_BYTES_MAX and _COLUMNS_MAX, a
+function to FUNCTION_COLUMNS_MAX columns, and a call to CALL_ROWS_MAX rows.
+"""
 
 from __future__ import annotations
 
@@ -32,11 +35,11 @@ ROW_BYTES_MAX = 128 * limits.KIB
 BATCH_BYTES = 256 * limits.KIB
 COLUMNS_KNOWN_MAX = 1024
 _COLUMNS_MAX = limits.BATCH_COLUMNS_MAX - 1
-"""The agent may add the mark of an unset clock."""
+"""One column is reserved, because the agent may add a flag for an unset clock."""
 _RESERVED = frozenset(
     ("device", "epoch", "seq", "row", "function", "function_version", "received_at", "trace", UNSET_CLOCK)
 )
-"""Where a row comes from: columns that every table has already."""
+"""The provenance columns that every table already has."""
 _ANNOTATED = {"float": "float64", "int": "int64", "bool": "bool", "str": "string", "datetime": "timestamp"}
 _VALUE_BYTES = 9
 
@@ -46,7 +49,7 @@ Row = tuple[int, dict[str, Any]]
 
 
 def is_row(value: object) -> bool:
-    """Whether `value` is one row: a mapping, an instance of a dataclass, or a named tuple."""
+    """Return True if `value` is a single row: a mapping, a dataclass instance or a named tuple."""
     return isinstance(value, Mapping) or _has_fields(value)
 
 
@@ -57,7 +60,7 @@ def _has_fields(value: object) -> bool:
 
 
 def fields_of(value: Any) -> Mapping[Any, object]:
-    """A row's columns and values."""
+    """Return a row's values by column name."""
     if isinstance(value, Mapping):
         return value
     if isinstance(value, tuple):
@@ -66,8 +69,8 @@ def fields_of(value: Any) -> Mapping[Any, object]:
 
 
 def annotated_types(kind: type) -> dict[str, str]:
-    """Column -> type for the fields of a dataclass or named tuple that are annotated with a column's type (or None)."""
-    found = {}
+    """Return the column types that the annotations of a dataclass or named tuple specify. They may be optional."""
+    column_types = {}
     if dataclasses.is_dataclass(kind):
         annotations: dict[str, Any] = {field.name: field.type for field in dataclasses.fields(kind)}
     else:
@@ -76,13 +79,13 @@ def annotated_types(kind: type) -> dict[str, str]:
         text = annotation.__name__ if isinstance(annotation, type) else str(annotation)
         parts = text.replace("Optional[", "").replace("typing.", "").replace("datetime.", "").replace("]", "")
         names = {part.strip() for part in parts.split("|")} - {"None"}
-        if len(names) == 1 and (known := _ANNOTATED.get(names.pop())) is not None:
-            found[name] = known
-    return found
+        if len(names) == 1 and (column_type := _ANNOTATED.get(names.pop())) is not None:
+            column_types[name] = column_type
+    return column_types
 
 
 class TableCollector:
-    """Gathers rows of one stream until there is a batch worth sending."""
+    """Buffers the rows of one stream until they fill a batch."""
 
     def __init__(self, function: str, stream: str, batch_rows: int, notes: ValueNotes | None = None) -> None:
         self.notes = notes or ValueNotes(function)
@@ -91,7 +94,7 @@ class TableCollector:
         self._batch_rows = batch_rows
         self._types: dict[str, str] = {}
         self._fixed: set[str] = set()
-        """Columns whose type an annotation has decided."""
+        """The columns whose type is fixed by an annotation."""
         self._spellings: set[str] = set()
         self._kinds: set[type] = set()
         self._clear()
@@ -100,28 +103,28 @@ class TableCollector:
         self._ts: list[int] = []
         self._values: dict[str, list[Any]] = {}
         self._integers: set[str] = set()
-        """Columns that have gathered integers, which a float would turn into floats."""
+        """The columns with buffered integers, which must be widened if a float arrives."""
         self._bytes = 0
 
     @property
     def rows(self) -> int:
-        """Rows gathered and not yet taken."""
+        """The number of buffered rows."""
         return len(self._ts)
 
     # -- checking ----------------------------------------------------------------------------------------------
 
     def add(self, result: object, ts_us: int) -> Iterator[Batch]:
-        """Take the rows of one call that began at `ts_us`, and give the batches that are full now.
+        """Add the result of a call that started at `ts_us`, and yield the batches that become full.
 
-        The rows are checked before the first batch is given; consume the iterator to its end.
+        All rows are validated before the first batch is yielded. The caller must exhaust the iterator.
         """
         if result is None:
             return iter(())
-        before = dict(self._types), set(self._fixed), set(self._spellings), set(self._kinds)
+        saved_schema = dict(self._types), set(self._fixed), set(self._spellings), set(self._kinds)
         try:
             rows = [self._checked(row, ts_us) for row in list(self._rows_of(result))]
         except BaseException:
-            self._types, self._fixed, self._spellings, self._kinds = before
+            self._types, self._fixed, self._spellings, self._kinds = saved_schema
             raise
         return self._put([row for row in rows if row is not None])
 
@@ -134,22 +137,22 @@ class TableCollector:
                 f"function {self._function} returned {quoted(result)}; rows of stream {self._stream} are mappings "
                 "column -> value, or dataclasses, one or a list of them"
             )
-        for number, row in enumerate(result):
-            if number >= CALL_ROWS_MAX:
+        for index, row in enumerate(result):
+            if index >= CALL_ROWS_MAX:
                 raise LimitError(
-                    f"rows of one call of function {self._function}", number + 1, CALL_ROWS_MAX, "return fewer at once"
+                    f"rows of one call of function {self._function}", index + 1, CALL_ROWS_MAX, "return fewer at once"
                 )
             if not is_row(row):
                 raise RejectError(
-                    f"row {quoted(row)} of function {self._function} is no mapping column -> value and no dataclass, "
-                    f"as stream {self._stream} takes"
+                    f"row {quoted(row)} of function {self._function} is neither a mapping nor a dataclass, "
+                    f"which stream {self._stream} requires"
                 )
             yield row
 
     def _checked(self, row: object, ts_us: int) -> tuple[int, dict[str, Any], int] | None:
-        kind = type(row)
-        if kind not in self._kinds:
-            self._learn(kind)
+        row_type = type(row)
+        if row_type not in self._kinds:
+            self._learn(row_type)
         fields = fields_of(row)
         if not fields:
             return None
@@ -171,28 +174,28 @@ class TableCollector:
             values[name] = typed
             size += _VALUE_BYTES + (text_bytes(typed) if isinstance(typed, str) else 0)
         if len(values) >= _COLUMNS_MAX:
-            over = LimitError(
+            limit_error = LimitError(
                 f"columns of a row of function {self._function}",
                 len(values),
                 _COLUMNS_MAX - 1,
                 "split them over several streams, or send name and value as rows",
             )
         elif size > ROW_BYTES_MAX:
-            over = LimitError(
+            limit_error = LimitError(
                 f"bytes of a row of function {self._function}", size, ROW_BYTES_MAX, "shorten its texts, or split it"
             )
         else:
             return ts_us, values, size
-        self.notes.leave_out(None, over)
+        self.notes.leave_out(None, limit_error)
         return None
 
-    def _learn(self, kind: type) -> None:
-        for name, known in annotated_types(kind).items():
+    def _learn(self, row_type: type) -> None:
+        for name, column_type in annotated_types(row_type).items():
             if name != "ts":
-                self._types.setdefault(name, known)
+                self._types.setdefault(name, column_type)
                 self._fixed.add(name)
         if len(self._kinds) < COLUMNS_KNOWN_MAX:
-            self._kinds.add(kind)
+            self._kinds.add(row_type)
 
     def _time(self, value: object, clock_us: int) -> int:
         try:
@@ -201,23 +204,25 @@ class TableCollector:
             raise RejectError(f"value {quoted(value)} of column 'ts' of function {self._function} {error}") from None
 
     def _check_name(self, name: object) -> None:
-        whose = f"column name {quoted(name)} of function {self._function}"
+        subject = f"column name {quoted(name)} of function {self._function}"
         if not isinstance(name, str) or not 1 <= len(name) <= limits.COLUMN_NAME_CHARACTERS_MAX:
             raise RejectError(
-                f"{whose} is not allowed; use text of 1 to {limits.COLUMN_NAME_CHARACTERS_MAX} characters"
+                f"{subject} is not allowed; use text of 1 to {limits.COLUMN_NAME_CHARACTERS_MAX} characters"
             )
         try:
             text_bytes(name)
         except RejectError as error:
-            raise RejectError(f"{whose} {error}") from None
+            raise RejectError(f"{subject} {error}") from None
         if "\0" in name:
-            raise RejectError(f"{whose} holds a NUL character")
+            raise RejectError(f"{subject} holds a NUL character")
         lowered = name.lower()
         if lowered in _RESERVED:
-            raise RejectError(f"{whose} is taken: every row says so where it comes from; use another, as my_{lowered}")
-        other = next((known for known in self._spellings if known != name and known.lower() == lowered), None)
+            raise RejectError(f"{subject} is reserved for the row's origin; use another name, such as my_{lowered}")
+        other = next(
+            (existing for existing in self._spellings if existing != name and existing.lower() == lowered), None
+        )
         if other is not None or lowered == "ts":
-            raise RejectError(f"{whose} differs from {other or 'ts'} only in case, which tables do not tell apart")
+            raise RejectError(f"{subject} differs from {other or 'ts'} only in case, which tables do not tell apart")
         if len(self._spellings) >= COLUMNS_KNOWN_MAX:
             raise LimitError(
                 f"columns of function {self._function}",
@@ -228,26 +233,26 @@ class TableCollector:
         self._spellings.add(name)
 
     def _typed(self, name: str, value: object) -> Any:
-        """`value` as the type of its column has it; None is null."""
-        found = cell(value, name, self._function)
-        if found is None:
+        """Return `value` converted to its column's type, or None for null."""
+        typed_value = cell(value, name, self._function)
+        if typed_value is None:
             return None
-        kind, exact = found
-        known = self._types.setdefault(name, kind)
-        if kind == known:
+        value_type, exact = typed_value
+        column_type = self._types.setdefault(name, value_type)
+        if value_type == column_type:
             return exact
-        if known == "float64" and kind == "int64":
+        if column_type == "float64" and value_type == "int64":
             number = exact_float(int(exact))
             if number is not None:
                 return number
             raise RejectError(f"{self._whose(name, value)} has no exact float64, which the column is; send it as text")
-        if known == "int64" and kind == "float64" and name not in self._fixed:
+        if column_type == "int64" and value_type == "float64" and name not in self._fixed:
             self._types[name] = "float64"
             return exact
-        why = "by its annotation" if name in self._fixed else "since its first value"
+        reason = "by its annotation" if name in self._fixed else "since its first value"
         raise RejectError(
-            f"{self._whose(name, value)} is {kind}, the column is {known} {why}; "
-            "give one type a column, as float(value) or str(value)"
+            f"{self._whose(name, value)} is {value_type}, the column is {column_type} {reason}; "
+            "use one type per column, for example float(value) or str(value)"
         )
 
     def _whose(self, name: str, value: object) -> str:
@@ -277,38 +282,40 @@ class TableCollector:
                 yield self._take()
 
     def _has_place(self, values: dict[str, Any]) -> bool:
-        """Whether a batch can have the gathered columns and those of this row too."""
+        """Return True if the buffered columns and this row's columns fit into one batch."""
         if len(self._values) + len(values) < _COLUMNS_MAX:
             return True
         return len(self._values.keys() | values.keys()) < _COLUMNS_MAX
 
     def _widened(self, values: dict[str, Any]) -> bool:
-        """Make floats of gathered integers where this row has a float; False where one of them has no exact float."""
+        """Convert buffered integers to floats where this row has a float. Return False if that would lose precision."""
         for name in [name for name in self._integers if type(values.get(name)) is float]:
-            gathered = self._values[name]
-            floats = [exact_float(each) if type(each) is int else each for each in gathered]
-            if any(new is None and old is not None for new, old in zip(floats, gathered, strict=True)):
+            buffered = self._values[name]
+            floats = [exact_float(value) if type(value) is int else value for value in buffered]
+            if any(new is None and old is not None for new, old in zip(floats, buffered, strict=True)):
                 return False
             self._values[name] = floats
             self._integers.remove(name)
         return True
 
     def flush(self) -> Iterator[Batch]:
-        """What is gathered, as a batch."""
+        """Yield the buffered rows as one batch."""
         if self._ts:
             yield self._take()
 
     def _take(self) -> Batch:
-        made = [columns.timestamps("ts", self._ts)]
-        made += [column for name, values in self._values.items() if (column := self._column(name, values)) is not None]
-        batch = Batch(self._stream, len(self._ts), wire.encode_columns(made))
+        batch_columns = [columns.timestamps("ts", self._ts)]
+        batch_columns += [
+            column for name, values in self._values.items() if (column := self._column(name, values)) is not None
+        ]
+        batch = Batch(self._stream, len(self._ts), wire.encode_columns(batch_columns))
         self._clear()
         return batch
 
     def _column(self, name: str, values: list[Any]) -> Column | None:
         kinds = {type(value) for value in values if value is not None}
         if not kinds:
-            # Nothing but nulls says nothing of a type; the column comes with its first value.
+            # Nulls do not reveal a type, so the column is omitted until it has a value.
             return None
         if kinds == {float}:
             return columns.floats(name, values)

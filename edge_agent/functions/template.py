@@ -1,6 +1,6 @@
-"""The files that `edgewater functions new` writes: functions to begin with, and their test.
+"""Templates for `edgewater functions new`: an example function file and its test.
 
-Tests run both files as they are written.
+Edgewater's tests run both generated files unchanged.
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ Run them:  edgewater agent run NAME.py --device my-device --mqtt mqtt://127.0.0.
 from edgewater import every, on_topic
 
 
-# Called every 10 seconds. A mapping is readings: name -> number. A number alone is a reading named as the function.
+# Called every 10 seconds. Return a dict of readings (name -> number), or one number, which is named after the function.
 @every(10)
 def NAME():
     temperature = 21.5  # read your sensor here
     return {"temperature": temperature}
 
 
-# Called with each MQTT message on a topic; + stands for one level, # for all that follow.
-# message.topic is text, message.payload bytes, message.text() text, message.json() what JSON says.
+# Called with each MQTT message on a topic; + matches one level and # all remaining levels.
+# message.topic is a str and message.payload is bytes; message.text() and message.json() decode the payload.
 @on_topic("sensors/+/temperature")
 def NAME_sensors(message):
     place = message.topic.split("/")[1]
     return {f"{place}_temperature": float(message.text())}
 
 
-# Rows with columns of their own go to a stream, and so a table, of their own. A row is a mapping (or a dataclass):
-# numbers, text, True and False, None, datetimes with a time zone. Return one, a list of them, or None for nothing.
+# Rows with custom columns go to their own stream, which becomes a table. A row is a dict or a dataclass of numbers,
+# strings, booleans, None and datetimes with a time zone. Return one row, a list of rows, or None.
 @on_topic("doors/#", stream="NAME_events")
 def NAME_doors(message):
     door = message.json()
@@ -48,9 +48,9 @@ from edgewater.testing import FunctionKit
 
 @pytest.fixture
 def kit():
-    """The functions of NAME.py, without any service; the test moves the time."""
-    with FunctionKit(Path(__file__).with_name("NAME.py")) as made:
-        yield made
+    """Run the functions of NAME.py on a simulated clock, without any services."""
+    with FunctionKit(Path(__file__).with_name("NAME.py")) as function_kit:
+        yield function_kit
 
 
 def test_the_timer_is_called_every_10_seconds(kit):
@@ -77,10 +77,10 @@ def test_nonsense_is_an_error(kit):
 
 
 def function_file(name: str) -> str:
-    """The text of `name`.py."""
+    """Return the contents of `<name>.py`."""
     return _FUNCTIONS.replace("NAME", name)
 
 
 def test_file(name: str) -> str:
-    """The text of test_`name`.py."""
+    """Return the contents of `test_<name>.py`."""
     return _TEST.replace("NAME", name)

@@ -1,6 +1,7 @@
-"""Topic filters, by the grammar of MQTT 3.1.1, section 4.7: levels between `/`, `+` for one level, `#` for the rest.
+"""Validate and match MQTT topic filters (MQTT 3.1.1, section 4.7).
 
-A function may not read below `edgewater/`, where devices and bridges speak to each other, nor everything at once.
+A function may not subscribe below `edgewater/`, which carries the traffic between devices and bridges. Nor may it use a
+filter that consists only of wildcards.
 """
 
 from __future__ import annotations
@@ -13,29 +14,29 @@ FILTER_BYTES_MAX = 1024
 _OURS = "edgewater"
 
 
-def _checked_text(text: object, what: str) -> str:
+def _checked_text(text: object, label: str) -> str:
     if not isinstance(text, str) or not text:
-        raise RejectError(f"{what} {quoted(text)} is not allowed; use text that is not empty, as sensors/kitchen")
+        raise RejectError(f"{label} {quoted(text)} is not allowed; use text that is not empty, as sensors/kitchen")
     try:
         size = len(text.encode())
     except UnicodeEncodeError:
-        raise RejectError(f"{what} {quoted(text)} has a lone surrogate, which is not UTF-8") from None
+        raise RejectError(f"{label} {quoted(text)} has a lone surrogate, which is not UTF-8") from None
     if size > FILTER_BYTES_MAX:
-        raise LimitError(f"{what} bytes", size, FILTER_BYTES_MAX, "shorten it")
+        raise LimitError(f"{label} bytes", size, FILTER_BYTES_MAX, "shorten it")
     if "\0" in text:
-        raise RejectError(f"{what} {quoted(text)} holds a NUL character, which MQTT forbids")
+        raise RejectError(f"{label} {quoted(text)} holds a NUL character, which MQTT forbids")
     return text
 
 
 def check_filter(text: object) -> str:
-    """`text`, if a function may subscribe to it; RejectError otherwise."""
+    """Return `text` if a function may subscribe to it. Raise RejectError otherwise."""
     checked = _checked_text(text, "topic filter")
     levels = checked.split("/")
-    for number, level in enumerate(levels):
-        if "#" in level and (level != "#" or number != len(levels) - 1):
-            raise RejectError(f"topic filter {quoted(checked)}: '#' stands alone and last, as in sensors/#")
+    for index, level in enumerate(levels):
+        if "#" in level and (level != "#" or index != len(levels) - 1):
+            raise RejectError(f"topic filter {quoted(checked)}: '#' must be the whole last level, as in sensors/#")
         if "+" in level and level != "+":
-            raise RejectError(f"topic filter {quoted(checked)}: '+' stands for one whole level, as in sensors/+/state")
+            raise RejectError(f"topic filter {quoted(checked)}: '+' must be a whole level, as in sensors/+/state")
     if levels[0] == _OURS:
         raise RejectError(f"topic filter {quoted(checked)}: topics below {_OURS}/ carry batches; use others")
     if levels[0] == "$share":
@@ -44,14 +45,14 @@ def check_filter(text: object) -> str:
         )
     if all(level in ("+", "#") for level in levels):
         raise RejectError(
-            f"topic filter {quoted(checked)} takes in every message at the broker, batches too; "
+            f"topic filter {quoted(checked)} matches every message at the broker, including batches; "
             "name at least one level, as in sensors/#"
         )
     return checked
 
 
 def check_topic(text: object) -> str:
-    """`text`, if a message may be published to it; RejectError otherwise."""
+    """Return `text` if it is a valid topic to publish to. Raise RejectError otherwise."""
     checked = _checked_text(text, "topic")
     if "+" in checked or "#" in checked:
         raise RejectError(f"topic {quoted(checked)}: '+' and '#' belong in filters; name the topic in full")
@@ -59,19 +60,19 @@ def check_topic(text: object) -> str:
 
 
 def matches(topic_filter: str, topic: str) -> bool:
-    """Whether a message on `topic` is one for `topic_filter`; topics below `edgewater/` are none for any."""
+    """Return True if `topic` matches `topic_filter`. Topics below `edgewater/` never match."""
     return topic.split("/", 1)[0] != _OURS and covers(topic_filter, topic)
 
 
 def covers(topic_filter: str, other: str) -> bool:
-    """Whether each topic of `other`, a filter or a single topic, is one of `topic_filter` too."""
-    wanted = topic_filter.split("/")
-    levels = other.split("/", len(wanted))  # no more than are looked at
-    if levels[0].startswith("$") and wanted[0] != levels[0]:
+    """Return True if `topic_filter` matches every topic that `other` (a filter or a topic) matches."""
+    filter_levels = topic_filter.split("/")
+    levels = other.split("/", len(filter_levels))  # Split only as many levels as are compared.
+    if levels[0].startswith("$") and filter_levels[0] != levels[0]:
         return False
-    for number, level in enumerate(wanted):
+    for index, level in enumerate(filter_levels):
         if level == "#":
             return True
-        if number >= len(levels) or levels[number] == "#" or level not in ("+", levels[number]):
+        if index >= len(levels) or levels[index] == "#" or level not in ("+", levels[index]):
             return False
-    return len(levels) == len(wanted)
+    return len(levels) == len(filter_levels)

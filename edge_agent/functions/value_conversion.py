@@ -1,13 +1,12 @@
-"""Turns a value that a function returned into what one column holds, exactly, or says what is wrong with it.
+"""Convert a value that a function returned to a column type without loss, or explain why that is impossible.
 
-A Python value, and the type of its column:
-
-    None                            null
-    bool (numpy's too)              bool
-    int, and what is an index       int64, exact; beyond 64 bits an error
-    float, and what has a float     float64 (numpy scalars, Decimal, Fraction)
-    str                             string
-    datetime with a zone            timestamp, microseconds UTC
+Python value                    column type
+None                            null
+bool, numpy.bool_               bool
+int, objects with __index__     int64 (an error beyond 64 bits)
+float, objects with __float__   float64 (numpy scalars, Decimal, Fraction)
+str                             string
+datetime with a time zone       timestamp (microseconds, UTC)
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ _MICROSECOND = timedelta(microseconds=1)
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 Cell = tuple[str, bool | int | float | str]
-"""(the contract's name of a column's type, the value)."""
+"""The name of a column type in the wire format, and a value of that type."""
 
 
 def text_bytes(text: str) -> int:
-    """Size in UTF-8. RejectError for a lone surrogate."""
+    """Return the size of `text` in UTF-8. Raise RejectError if it has a lone surrogate."""
     if text.isascii():
         return len(text)
     try:
@@ -41,9 +40,12 @@ def text_bytes(text: str) -> int:
         raise RejectError("has a lone surrogate, which is not UTF-8") from None
 
 
-def time_of_row(value: object, clock_us: int, notes: ValueNotes) -> int:
-    """The time that a function gave a row, in microseconds since 1970-01-01 UTC: from a datetime with a zone, or from
-    a number since 1970 in the unit that its magnitude tells (see `ValueNotes.time_us`). RejectError."""
+def time_of_row(value: object, clock_us: int, value_warnings: ValueNotes) -> int:
+    """Convert a row's timestamp to microseconds since 1970-01-01 UTC. Raise RejectError if it is invalid.
+
+    `value` is a datetime with a time zone, or a Unix time whose unit is inferred from its magnitude (see
+    `ValueWarnings.convert_timestamp`).
+    """
     if isinstance(value, datetime):
         return microseconds(value)
     number = whole(value)
@@ -51,21 +53,21 @@ def time_of_row(value: object, clock_us: int, notes: ValueNotes) -> int:
         if isinstance(value, (bool, str)) or not isinstance(value, SupportsFloat):
             raise RejectError("is neither a number since 1970 nor a datetime with a time zone")
         try:
-            return notes.time_us(float(value), clock_us)
+            return value_warnings.time_us(float(value), clock_us)
         except (TypeError, ValueError):
-            raise RejectError("is no time") from None
-    return notes.time_us(number, clock_us)
+            raise RejectError("is not a valid time") from None
+    return value_warnings.time_us(number, clock_us)
 
 
 def microseconds(value: datetime) -> int:
-    """A datetime with a zone as microseconds since 1970-01-01 UTC. RejectError."""
+    """Return microseconds since 1970-01-01 UTC. Raise RejectError for a naive or invalid datetime."""
     try:
         zone = value.utcoffset()
         number = None if zone is None else (value - _EPOCH) // _MICROSECOND
-    except Exception:  # noqa: BLE001 - of pandas, NaT is a datetime until it is asked
-        raise RejectError("is no time; send None where there is none") from None
+    except Exception:  # noqa: BLE001 - pandas.NaT is a datetime whose methods raise
+        raise RejectError("is not a valid time; send None for a missing value") from None
     if number is None:
-        raise RejectError("has no time zone; say which one, as datetime.now(timezone.utc)")
+        raise RejectError("has no time zone; specify one, as in datetime.now(timezone.utc)")
     return number
 
 
@@ -94,10 +96,10 @@ def _whose(value: object, column: str, function: str) -> str:
 
 
 def cell(value: object, column: str, function: str) -> Cell | None:
-    """What `value` is on the wire; None is null. RejectError names function, column and value."""
+    """Return the column type and the wire value, or None for null. Raise RejectError if no column type can hold it."""
     kind = type(value)
     if kind is float:
-        return "float64", value  # type: ignore[return-value]  # known from its type
+        return "float64", value  # type: ignore[return-value]  # `kind` has narrowed the type
     if value is None:
         return None
     if kind is int and _INT64_MIN <= value <= _INT64_MAX:  # type: ignore[operator]  # likewise
@@ -121,8 +123,8 @@ def cell(value: object, column: str, function: str) -> Cell | None:
     if isinstance(value, SupportsFloat) and not isinstance(value, complex):
         try:
             return "float64", float(value)
-        except Exception as error:  # noqa: BLE001 - a user's type may raise anything, and is told what it was
-            raise RejectError(f"{_whose(value, column, function)} gives no float: {error}") from None
+        except Exception as error:  # noqa: BLE001 - a user's __float__ may raise anything
+            raise RejectError(f"{_whose(value, column, function)} cannot be converted to float: {error}") from None
     raise RejectError(f"{_whose(value, column, function)} is {_named(kind)}; {_instead(value)}")
 
 

@@ -1,1 +1,1 @@
-"""The device's spool: rows on its disk until they are in the log."""
+"""The device's spool: a store-and-forward queue that keeps rows on disk until they are in the message log."""

@@ -1,7 +1,7 @@
-"""Changes to batches that wait in the spool and were never sent: right times once the clock is set, new epoch numbers,
-smaller ones for a broker that does not take large messages.
+"""Rewrite spooled batches that have never been sent.
 
-What may have been sent is never changed, since the log takes a seq for one message only.
+This corrects timestamps once the clock is set, renumbers epochs, and splits batches that are too large for a broker. A
+message that may have been sent is never changed, because the log accepts only one message for each seq.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from .sessions import Epoch, Epochs
 __all__ = ["ChangeBody", "Unsent"]
 
 ChangeBody: TypeAlias = Callable[[wire.Header, bytes], bytes]
-"""A batch's header and its body, not compressed -> the body that it shall have, or the same."""
+"""Receives a batch's header and uncompressed body, and returns a new body, or the same object to leave it unchanged."""
 RENEWED_BYTES_MAX = 16 * MIB
-"""Some seconds of writing for an SD card; what waits for a clock is rarely a hundredth of it."""
+"""An SD card writes this much in a few seconds. The batches that wait for a clock rarely reach 1 % of it."""
 
 
 class Unsent:
-    """Of an open spool."""
+    """Rewrites the unsent batches of an open spool."""
 
     def __init__(self, file: SpoolFile, messages: Messages, epochs: Epochs, *, compress: bool) -> None:
         self._file = file
@@ -40,29 +40,32 @@ class Unsent:
         self._epochs = epochs
         self._compress = compress
 
-    def change(self, epoch: int, seq: int, bytes_max: int, change_body: ChangeBody) -> int | None:
-        """Put what `change_body` makes of them in the place of the next batches of `epoch` from `seq` on, about
-        `bytes_max` bytes of them, in one transaction; the seq where to go on, None at the end."""
+    def change(self, epoch: int, seq: int, bytes_max: int, transform: ChangeBody) -> int | None:
+        """Apply `transform` to about `bytes_max` bytes of batches of `epoch`, starting at `seq`, in one transaction.
+
+        Return the seq at which to continue, or None at the end of the epoch.
+        """
         change = Change()
-        found: int | None = seq
+        next_seq: int | None = seq
         with self._file.transaction():
-            while bytes_max > 0 and (found := self._messages.next_seq(epoch, seq - 1)) is not None:
-                stored = self._messages.at(epoch, found)
+            while bytes_max > 0 and (next_seq := self._messages.next_seq(epoch, seq - 1)) is not None:
+                stored = self._messages.at(epoch, next_seq)
                 assert stored is not None, "it was found in this transaction"
-                seq, bytes_max = stored.seq_last + 1, bytes_max - len(stored.message)
-                # What is damaged is left to the one who reads it to send it.
+                seq = stored.seq_last + 1
+                bytes_max -= len(stored.message)
+                # A corrupt message is handled later, when it is read for sending.
                 if stored.kind == Kind.BATCH.value and stored.undamaged:
-                    self._change_body(stored, change_body, change)
+                    self._change_body(stored, transform, change)
             crash_point("agent.clock.before_commit")
         crash_point("agent.clock.after_commit")
         self._messages.committed(change)
-        return None if found is None else seq
+        return None if next_seq is None else seq
 
-    def _change_body(self, stored: Stored, change_body: ChangeBody, change: Change) -> None:
-        header, coded = wire.decode_header(stored.message)
-        before = wire.batch_body(header, coded)
-        body = change_body(header, before)
-        if body is before:
+    def _change_body(self, stored: Stored, transform: ChangeBody, change: Change) -> None:
+        header, encoded_body = wire.decode_header(stored.message)
+        old_body = wire.batch_body(header, encoded_body)
+        body = transform(header, old_body)
+        if body is old_body:
             return
         self._messages.change(stored, self._message(header, body, header.rows, stored.seq_first), header.rows, change)
 
@@ -80,55 +83,61 @@ class Unsent:
             compress=self._compress,
         )
 
-    def cut(self, state: Epoch, seq: int, bytes_max: int) -> bool:
-        """Cut the batch at `seq` into messages of at most `bytes_max` bytes: its first rows stay there, the others go
-        to the end of the epoch, so that nothing in between changes. False: it is no batch, or has too large a row."""
-        stored = self._messages.at(state.epoch, seq)
+    def cut(self, session: Epoch, seq: int, bytes_max: int) -> bool:
+        """Split the batch at `seq` into messages of at most `bytes_max` bytes.
+
+        The first rows stay at `seq` and the others move to the end of the session, so the messages in between do not
+        change. Return False if the message is not a batch, or if a single row is too large.
+        """
+        stored = self._messages.at(session.epoch, seq)
         if stored is None or stored.kind != Kind.BATCH.value:
             return False
-        header, coded = wire.decode_header(stored.message)
+        header, encoded_body = wire.decode_header(stored.message)
 
-        def size(body: bytes, rows: int) -> int:
+        def encoded_size(body: bytes, rows: int) -> int:
             return len(self._message(header, body, rows, seq))
 
         try:
-            (body, rows), *others = cut_body(wire.batch_body(header, coded), header.rows, size, bytes_max)
+            (body, rows), *other_parts = cut_body(
+                wire.batch_body(header, encoded_body), header.rows, encoded_size, bytes_max
+            )
         except RejectError:
             return False
-        change, last = Change(), state.last_seq
+        change = Change()
+        last_seq = session.last_seq
         with self._file.transaction():
             self._messages.change(stored, self._message(header, body, rows, seq), rows, change)
-            for body, rows in others:
-                last += 1
-                part = self._message(header, body, rows, last)
-                found = (state.epoch, last, last, stored.kind, stored.stream, rows, zlib.crc32(part), part)
-                self._messages.insert(Stored(*found), change)
-        change.counts.accepted_batches = len(others)
+            for body, rows in other_parts:
+                last_seq += 1
+                part = self._message(header, body, rows, last_seq)
+                values = (session.epoch, last_seq, last_seq, stored.kind, stored.stream, rows, zlib.crc32(part), part)
+                self._messages.insert(Stored(*values), change)
+        change.counts.accepted_batches = len(other_parts)
         self._messages.committed(change)
-        state.last_seq = last
+        session.last_seq = last_seq
         return True
 
     def renew(self, epochs: Collection[int], properties: Mapping[str, str | None]) -> None:
-        """Give `epochs` new numbers, which tell the present time, in one transaction with `properties`.
+        """Give the sessions new epochs that contain the current time, and write `properties` in the same transaction.
 
-        RetryError, and all is as it was: more than RENEWED_BYTES_MAX would have to be written anew, or there is no room
-        for that."""
-        found = [self._epochs.held[number] for number in sorted(epochs) if number in self._epochs.held]
-        renewed = []
+        Raise RetryError and change nothing if more than RENUMBER_BYTES_MAX would be rewritten or the disk is full.
+        """
+        sessions = [self._epochs.held[number] for number in sorted(epochs) if number in self._epochs.held]
+        replacements = []
         with self._file.transaction() as database:
-            size = sum(self._messages.bytes_of(state.epoch) for state in found)
+            size = sum(self._messages.bytes_of(session.epoch) for session in sessions)
             if size > RENEWED_BYTES_MAX:
                 raise RetryError(f"{size} bytes wait in epochs to be renewed; at most {RENEWED_BYTES_MAX} at once")
-            for state in found:
-                new = replace(self._epochs.new(state.priority), last_seq=state.last_seq, own=state.own)
-                self._epochs.insert(new)
-                self._messages.renumber(state.epoch, new.epoch)
-                self._epochs.delete(state.epoch)
-                renewed.append((state, new))
+            for session in sessions:
+                new_session = replace(self._epochs.new(session.priority), last_seq=session.last_seq, own=session.own)
+                self._epochs.insert(new_session)
+                self._messages.renumber(session.epoch, new_session.epoch)
+                self._epochs.delete(session.epoch)
+                replacements.append((session, new_session))
             write_properties(database, properties)
             crash_point("agent.clock.before_renewal")
         crash_point("agent.clock.after_renewal")
-        for state, new in renewed:
-            # In this order: another thread may ask whether all is drained.
-            self._epochs.add(new)
-            del self._epochs.held[state.epoch]
+        for session, new_session in replacements:
+            # Add before deleting, because another thread may be checking whether the spool is drained.
+            self._epochs.add(new_session)
+            del self._epochs.held[session.epoch]

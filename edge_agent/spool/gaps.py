@@ -1,6 +1,6 @@
-"""Gap records of the spool: which seqs will never come, joined while they are neighbours.
+"""Encode and merge gap records, which tell the message log that a range of seqs will never arrive.
 
-**Delivery**: pure; a joined record covers exactly the seqs of its parts. **Bounds**: the caller's limit on listed seqs.
+A merged record covers exactly the seqs of its parts. The caller limits how many seqs a record may list.
 """
 
 from __future__ import annotations
@@ -17,21 +17,24 @@ _STREAMS_MAX = 256
 
 
 def skip_message(device: str, epoch: int, seqs: tuple[int, int], reason: Reason, listed: Sequence[Skipped]) -> bytes:
-    """The gap record of these seqs (first, last), on the wire."""
+    """Return the wire message of a gap record for the range `seqs` (first, last)."""
     return wire.encode_skip(
         device=device, epoch=epoch, seq_first=seqs[0], seq_last=seqs[1], reason=reason, skipped=listed
     )
 
 
-def joined(before: bytes, reason: Reason, listed: Sequence[Skipped], listed_max: int) -> list[Skipped] | None:
-    """What the record `before` lists and then `listed`, or None when they do not go into one record: another reason, no
-    list, too many seqs or streams."""
+def joined(previous_record: bytes, reason: Reason, listed: Sequence[Skipped], listed_max: int) -> list[Skipped] | None:
+    """Return the batches that `previous_record` lists, followed by `listed`.
+
+    Return None if they cannot share a record: the previous one is unreadable, has another reason or has no list, or
+    there would be too many seqs or streams.
+    """
     try:
-        header, body = wire.decode_header(before)
+        header, body = wire.decode_header(previous_record)
         earlier = wire.decode_skipped(header, body)
     except DecodeError:
         return None
-    together = [*earlier, *listed]
-    if header.reason is not reason or not earlier or len(together) > listed_max:
+    merged = [*earlier, *listed]
+    if header.reason is not reason or not earlier or len(merged) > listed_max:
         return None
-    return together if len({item.stream for item in together}) <= _STREAMS_MAX else None
+    return merged if len({item.stream for item in merged}) <= _STREAMS_MAX else None

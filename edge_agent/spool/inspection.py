@@ -1,10 +1,11 @@
-"""What waits in a spool, read beside the agent that has it open: nothing is locked, nothing is changed.
+"""Inspect a spool's backlog without locking or changing it, even while an agent has it open.
 
-A spool that was closed has no write-ahead log and is read as it is; one that is open, or was left by a crash, is read
-through SQLite's snapshot of a read-only connection, which no writer waits for.
+A spool that was closed cleanly has no write-ahead log and is read as an immutable file. A spool that is open, or was
+left by a crash, is read through a read-only snapshot, which never blocks the writer.
 
-**Delivery**: one state of the spool, that of the last commit. **Bounds**: of gap records SKIPS_MAX an epoch are shown;
-one message is read, the oldest.
+Guarantees: the result is a consistent view of the last commit.
+
+Limits: at most SKIPS_MAX gap records are listed per epoch, and only the oldest batch of each epoch is decoded.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _OLDEST = "SELECT message FROM messages WHERE epoch = ? AND seq_last > ? AND kin
 
 @dataclass(frozen=True, slots=True)
 class StreamView:
-    """Batches of one stream that wait."""
+    """The unacknowledged batches of one stream."""
 
     stream: str
     batches: int
@@ -50,7 +51,7 @@ class StreamView:
 
 @dataclass(frozen=True, slots=True)
 class SkipView:
-    """Seqs that will never come, and that the log was not told yet; `rows` is 0 where nobody knows."""
+    """An unacknowledged gap record: a range of seqs that will never arrive. `rows` is 0 if it is unknown."""
 
     seq_first: int
     seq_last: int
@@ -60,7 +61,10 @@ class SkipView:
 
 @dataclass(frozen=True, slots=True)
 class EpochView:
-    """One epoch. `oldest_row_us`: the time of the first row of the oldest batch that waits, None when none does."""
+    """The backlog of one producer session.
+
+    `oldest_row_us` is the first timestamp of its oldest batch, if it has one.
+    """
 
     epoch: int
     made_s: int
@@ -77,7 +81,7 @@ class EpochView:
 
 @dataclass(frozen=True, slots=True)
 class SpoolView:
-    """One spool."""
+    """The backlog of one spool."""
 
     path: str
     device: str
@@ -85,28 +89,28 @@ class SpoolView:
 
     @property
     def waits(self) -> bool:
-        """Whether anything in it is not in the log yet."""
+        """Whether the spool has anything that is not yet in the message log."""
         return any(epoch.batches or epoch.skips for epoch in self.epochs)
 
 
 def spool_folders(directory: Path, depth: int = 1) -> list[Path]:
-    """The folders with a spool in `directory` and up to `depth` levels below it, sorted."""
-    found: list[Path] = []
+    """Return the sorted folders that contain a spool, searching `directory` and up to `depth` levels below it."""
+    folders: list[Path] = []
     level = [directory]
     for _ in range(depth + 1):
-        found += [folder for folder in level if (folder / FILE_NAME).is_file()]
-        below: list[Path] = []
+        folders += [folder for folder in level if (folder / FILE_NAME).is_file()]
+        subfolders: list[Path] = []
         for folder in level:
             with contextlib.suppress(OSError), os.scandir(folder) as entries:
-                below += [Path(entry.path) for entry in entries if entry.is_dir(follow_symlinks=False)]
-        level = below[:_FOLDERS_MAX]
-    return sorted(found)
+                subfolders += [Path(entry.path) for entry in entries if entry.is_dir(follow_symlinks=False)]
+        level = subfolders[:_FOLDERS_MAX]
+    return sorted(folders)
 
 
 @contextlib.contextmanager
 def _opened(file: Path) -> Iterator[sqlite3.Connection]:
-    """A snapshot of the database. StopError: it is no spool, a newer version's, or damaged."""
-    # With no log beside it nobody has it open, and a plain read-only connection would make one.
+    """Open a read-only snapshot. Raise StopError if the file is not a spool, has a newer format or is corrupt."""
+    # Without a write-ahead log no process has the file open, and a plain read-only connection would create that log.
     mode = "mode=ro" if Path(f"{file}-wal").exists() else "mode=ro&immutable=1"
     try:
         with contextlib.closing(sqlite3.connect(f"{file.resolve().as_uri()}?{mode}", uri=True)) as database:
@@ -115,8 +119,8 @@ def _opened(file: Path) -> Iterator[sqlite3.Connection]:
             (version,) = database.execute("PRAGMA user_version").fetchone()
             if application != APPLICATION_ID or version > VERSION:
                 raise StopError(
-                    f"{file} is no spool that this program knows (application {application:#x}, version {version}); "
-                    "give the folder that the agent has as --dir"
+                    f"{file} is not a spool that this version can read (application {application:#x}, "
+                    f"version {version}); give the folder that the agent has as --dir"
                 )
             yield database
     except sqlite3.Error as error:
@@ -124,22 +128,22 @@ def _opened(file: Path) -> Iterator[sqlite3.Connection]:
 
 
 def read_properties(path: Path, prefix: str) -> dict[str, str]:
-    """The properties of the spool in `path` whose names begin with `prefix`."""
+    """Return the properties of the spool in `path` whose names start with `prefix`."""
     with _opened(spool_path(path)) as database:
-        found = database.execute("SELECT name, value FROM properties").fetchall()
-    return {name: value for name, value in found if name.startswith(prefix)}
+        rows = database.execute("SELECT name, value FROM properties").fetchall()
+    return {name: value for name, value in rows if name.startswith(prefix)}
 
 
 def read_spool(path: Path) -> SpoolView:
-    """What waits in the spool in `path`."""
+    """Return the backlog of the spool in `path`. Raise StopError if there is no readable spool."""
     file = spool_path(path)
     if not file.is_file():
         raise StopError(f"there is no spool at {file}; give the folder that the agent has as --dir")
     with _opened(file) as database:
-        found = database.execute("SELECT value FROM properties WHERE name = 'device'").fetchone()
+        device_row = database.execute("SELECT value FROM properties WHERE name = 'device'").fetchone()
         epochs = database.execute("SELECT epoch, priority, watermark FROM epochs ORDER BY epoch").fetchall()
-        views = tuple(_epoch_view(database, *each) for each in epochs)
-    return SpoolView(str(path), found[0] if found else "", views)
+        views = tuple(_epoch_view(database, *epoch_row) for epoch_row in epochs)
+    return SpoolView(str(path), device_row[0] if device_row else "", views)
 
 
 def _epoch_view(database: sqlite3.Connection, epoch: int, priority: int, acknowledged: int) -> EpochView:
@@ -173,7 +177,7 @@ def _reason(message: bytes) -> str:
 
 
 def _first_time(message: bytes) -> int | None:
-    """`ts` of the first row, or None where it cannot be read."""
+    """Return the `ts` of the batch's first row, or None if it cannot be read."""
     try:
         header, body = wire.decode_header(message)
         columns = {column.name: column for column in wire.decode_columns(header, body)}

@@ -1,11 +1,13 @@
-"""The spool's table of messages: batches and gap records in order, with the sums of what they take.
+"""The spool's `messages` table, which holds batches and gap records in order, and the running totals of their sizes.
 
-Every function here runs inside a transaction of the caller's; what changes in the sums goes into a `Change`, which the
-caller adds to its own when the transaction is committed.
+Every method runs inside the caller's transaction. Changes to the totals are collected in a `PendingChanges`, which the
+caller applies after the commit.
 
-**Delivery**: a message is replaced only by a gap record that covers exactly its seqs, or, before anybody has seen it,
-by another with right times. **Bounds**: statements touch at
-most the slice that the caller names; a joined gap record lists at most SKIP_LISTED_MAX seqs.
+Guarantees: a message is replaced only by a gap record that covers exactly its seqs, or by a rewritten version before it
+has ever been sent.
+
+Limits: a statement touches at most the slice that the caller names. A merged gap record lists at most SKIP_LISTED_MAX
+seqs.
 """
 
 from __future__ import annotations
@@ -23,9 +25,10 @@ from .gaps import joined, skip_message
 __all__ = ["OVERHEAD_BYTES", "Change", "Counts", "Held", "Messages", "Stored", "Totals"]
 
 OVERHEAD_BYTES = 96
-"""What a message takes beyond its own bytes: its row, its index entry, its share of half-filled pages."""
+"""The space that a message needs beyond its own bytes: its row, its index entry and its share of partly filled pages.
+"""
 SKIP_LISTED_MAX = 512
-"""While the spool overflows, each append writes a gap record anew: so it must stay small."""
+"""Gap records must stay small, because each append to a full spool rewrites one."""
 
 _SUMS = """
     SELECT coalesce(sum(length(message) + 96), 0),
@@ -58,7 +61,10 @@ _SKIP_BEFORE = """
         WHERE epoch = :epoch AND seq_first <= :seq ORDER BY seq_first DESC LIMIT 1
     ) WHERE seq_last = :seq AND kind = 2
 """
-"""Over the index: there is none by `seq_last`, and a full spool asks for each batch that it drops."""
+"""Finds the gap record that ends at a seq.
+
+It searches by `seq_first`, because `seq_last` has no index and a full spool runs this for every dropped batch.
+"""
 _NEIGHBOURING_SKIPS = """
     SELECT a.seq_first, b.seq_last FROM messages a
     JOIN messages b ON b.epoch = a.epoch AND b.seq_first = a.seq_last + 1 AND b.kind = 2
@@ -77,7 +83,7 @@ _SLICE_END = """
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """One message to send, a batch or a gap record, as it goes on the wire; a gap record has no rows to send."""
+    """A batch or gap record in wire format, ready to send. `rows` is 0 for a gap record."""
 
     epoch: int
     seq_first: int
@@ -88,7 +94,7 @@ class Held:
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A message as it is in the table; whether it is still what was written is not known before `undamaged`."""
+    """A row of the table. It may be corrupt, so check `is_intact` before trusting it."""
 
     epoch: int
     seq_first: int
@@ -101,7 +107,7 @@ class Stored:
 
     @property
     def undamaged(self) -> bool:
-        """Whether the message is what was written, in the place for which it was written."""
+        """Whether the message has the right checksum, and its header matches the row's epoch and seqs."""
         if zlib.crc32(self.message) != self.crc32:
             return False
         header = wire.message_header(self.message)
@@ -109,26 +115,31 @@ class Stored:
 
     @property
     def right_last(self) -> int:
-        """The last seq that this row can have: a batch has one seq, and an undamaged gap record says its own."""
+        """The correct `seq_last` of this row.
+
+        A batch covers one seq, and an intact gap record's header has its range.
+        """
         if self.kind == Kind.BATCH.value:
             return self.seq_first
         return self.seq_last if zlib.crc32(self.message) != self.crc32 else wire.message_header(self.message).seq_last
 
     @property
     def held(self) -> Held:
-        """To send it."""
         rows = self.rows if self.kind == Kind.BATCH.value else 0
         return Held(self.epoch, self.seq_first, self.seq_last, rows, self.message)
 
     @property
     def listed(self) -> list[Skipped]:
-        """What is known of it without its message: of a batch, stream and rows."""
+        """The entries for a gap record that replaces this row: a batch's stream and row count, or nothing."""
         return [Skipped(self.seq_first, self.stream, self.rows)] if self.kind == Kind.BATCH.value else []
 
 
 @dataclass(slots=True)
 class Counts:
-    """Batches and their rows since the process began; for a damaged seq nobody may know the rows."""
+    """Counts of batches and rows since the process started.
+
+    The rows of a corrupt batch may be unknown and uncounted.
+    """
 
     accepted_batches: int = 0
     accepted_rows: int = 0
@@ -140,21 +151,21 @@ class Counts:
     damaged_rows: int = 0
 
     def add(self, other: Counts) -> None:
-        """Add each number of `other`."""
-        for each in fields(self):
-            setattr(self, each.name, getattr(self, each.name) + getattr(other, each.name))
+        for counter in fields(self):
+            setattr(self, counter.name, getattr(self, counter.name) + getattr(other, counter.name))
 
 
 @dataclass(slots=True)
 class Totals:
-    """What all messages take, OVERHEAD_BYTES each included; of that the gap records; and the number of batches."""
+    """The size of all messages (including OVERHEAD_BYTES each), the gap records' share of it, and the number of
+    batches.
+    """
 
     bytes: int = 0
     gap_bytes: int = 0
     batches: int = 0
 
     def add(self, other: Totals) -> None:
-        """Add each number of `other`."""
         self.bytes += other.bytes
         self.gap_bytes += other.gap_bytes
         self.batches += other.batches
@@ -162,17 +173,17 @@ class Totals:
 
 @dataclass(slots=True)
 class Change:
-    """What a transaction changes of the sums."""
+    """The changes that an uncommitted transaction makes to the totals and counters."""
 
     totals: Totals = field(default_factory=Totals)
     counts: Counts = field(default_factory=Counts)
 
 
 class Messages:
-    """The table, in an open database."""
+    """The `messages` table of an open database."""
 
     def __init__(self, database: sqlite3.Connection, device: str, *, ledger: bool = False) -> None:
-        """`ledger`: every accepted batch is written to a second table too, where it stays."""
+        """With `ledger`, every accepted batch is also written to the `ledger` table, which is never trimmed."""
         self._run = database.execute
         self._device = device
         self._ledger = ledger
@@ -180,37 +191,37 @@ class Messages:
         self.counts = Counts()
 
     def add_up(self) -> None:
-        """The sums over the whole table, as the file is opened."""
+        """Compute the totals from the whole table. Call this when the file is opened."""
         self.totals = Totals(*self._run(_SUMS).fetchone()[:3])
 
     def committed(self, change: Change) -> None:
-        """The transaction that made this change is on disk."""
+        """Apply the changes of a transaction that has been committed."""
         self.totals.add(change.totals)
         self.counts.add(change.counts)
 
     def last_seqs(self) -> tuple[dict[int, int], bool]:
-        """The last seq of each epoch that has messages, and whether table and index agree on how many there are.
+        """Return the last seq of each epoch that has messages, and whether the table and its index agree on the counts.
 
-        Where a damaged page hides rows from one of them, the other still knows of them."""
+        Both are read, because a corrupt page may hide rows from one of them.
+        """
         rows = {epoch: (count, last) for epoch, count, last in self._run(_EXTENTS_BY_ROW)}
         entries = {epoch: (count, last) for epoch, count, last in self._run(_EXTENTS_BY_ENTRY)}
-        none = (0, 0)
-        lasts = {
-            epoch: max(rows.get(epoch, none)[1], entries.get(epoch, none)[1])
+        absent = (0, 0)
+        last_seqs = {
+            epoch: max(rows.get(epoch, absent)[1], entries.get(epoch, absent)[1])
             for epoch in {*rows, *entries}
-            if isinstance(epoch, int)  # a flipped bit makes NULL, text or a fraction of it: that row is of no epoch
+            if isinstance(epoch, int)  # A flipped bit can turn the epoch into NULL, text or a float.
         }
-        return lasts, {epoch: count for epoch, (count, _) in rows.items()} == {
-            epoch: count for epoch, (count, _) in entries.items()
-        }
+        row_counts = {epoch: count for epoch, (count, _) in rows.items()}
+        entry_counts = {epoch: count for epoch, (count, _) in entries.items()}
+        return last_seqs, row_counts == entry_counts
 
     def index_again(self) -> None:
-        """Make the index anew from the rows, without those that damage has left in no epoch."""
+        """Rebuild the index from the table, and delete the rows whose epoch is corrupt."""
         self._run("REINDEX messages_in_order")
         self._run("DELETE FROM messages WHERE typeof(epoch) != 'integer'")
 
     def insert(self, stored: Stored, change: Change) -> None:
-        """Add a message."""
         values = (
             stored.epoch,
             stored.seq_first,
@@ -229,7 +240,7 @@ class Messages:
             self._run("INSERT INTO ledger VALUES (?, ?, ?)", (stored.epoch, stored.seq_first, stored.message))
 
     def delete(self, epoch: int, first: int, last: int, change: Change) -> tuple[int, int]:
-        """Delete the messages that lie within these seqs; the number of batches among them, and their rows."""
+        """Delete the messages within these seqs, and return the number of batches and of rows that they contained."""
         within = (epoch, first, last, last)
         size, skip_size, batches, rows = self._run(_SUMS_WITHIN, within).fetchone()
         self._run(_DELETE_WITHIN, within)
@@ -237,7 +248,7 @@ class Messages:
         return batches, rows
 
     def change(self, stored: Stored, message: bytes, rows: int, change: Change) -> None:
-        """Put `message` of `rows` rows in the place of the one that is `stored`."""
+        """Replace the message of the row `stored` with `message`, which has `rows` rows."""
         values = (message, zlib.crc32(message), rows, stored.epoch, stored.seq_first)
         self._run("UPDATE messages SET message = ?, crc32 = ?, rows = ? WHERE epoch = ? AND seq_first = ?", values)
         change.totals.add(Totals(len(message) - len(stored.message)))
@@ -246,42 +257,42 @@ class Messages:
                 "UPDATE ledger SET message = ? WHERE epoch = ? AND seq = ?", (message, stored.epoch, stored.seq_first)
             )
 
-    def renumber(self, epoch: int, new: int) -> None:
-        """Make all messages of `epoch`, which nobody has seen, those of the epoch `new`."""
+    def renumber(self, epoch: int, new_epoch: int) -> None:
+        """Move all messages of `epoch`, none of which has ever been sent, to `new_epoch`."""
         seq = 0
-        while (found := self.next_seq(epoch, seq)) is not None:
-            seq = found
+        while (next_seq := self.next_seq(epoch, seq)) is not None:
+            seq = next_seq
             stored = self.at(epoch, seq)
             assert stored is not None, "it was found in this transaction"
-            # What is damaged stays so, and is found when it is read.
-            message = wire.of_epoch(stored.message, new) if stored.undamaged else stored.message
+            # A corrupt message is left as it is, and is detected when it is read.
+            message = wire.of_epoch(stored.message, new_epoch) if stored.undamaged else stored.message
             crc32 = zlib.crc32(message) if stored.undamaged else stored.crc32
-            values = (new, message, crc32, epoch, seq)
+            values = (new_epoch, message, crc32, epoch, seq)
             self._run("UPDATE messages SET epoch = ?, message = ?, crc32 = ? WHERE epoch = ? AND seq_first = ?", values)
         if self._ledger:
             for seq, message in self._run("SELECT seq, message FROM ledger WHERE epoch = ?", (epoch,)).fetchall():
                 self._run(
                     "UPDATE ledger SET epoch = ?, message = ? WHERE epoch = ? AND seq = ?",
-                    (new, wire.of_epoch(message, new), epoch, seq),
+                    (new_epoch, wire.of_epoch(message, new_epoch), epoch, seq),
                 )
 
     def bytes_of(self, epoch: int) -> int:
-        """What the messages of `epoch` take."""
+        """Return the total size of the messages of `epoch`, without overhead."""
         (size,) = self._run("SELECT sum(length(message)) FROM messages WHERE epoch = ?", (epoch,)).fetchone()
         return int(size or 0)
 
     def correct_last(self, stored: Stored) -> None:
-        """Correct a row whose last seq is damaged: it would cover what follows it."""
+        """Repair a corrupt `seq_last`, which would make the row cover the messages after it."""
         values = (stored.right_last, stored.epoch, stored.seq_first)
         self._run("UPDATE messages SET seq_last = ? WHERE epoch = ? AND seq_first = ?", values)
 
     def first_batch(self, epoch: int, after: int) -> tuple[int, int] | None:
-        """(age order, seq) of the first batch of `epoch` above seq `after`, or None."""
-        found: tuple[int, int] | None = self._run(_FIRST_BATCH, (epoch, after)).fetchone()
-        return found
+        """Return the row id (which orders by age) and the seq of the first batch of `epoch` above `after`, or None."""
+        row: tuple[int, int] | None = self._run(_FIRST_BATCH, (epoch, after)).fetchone()
+        return row
 
     def droppable(self, epoch: int, after: int, enough: int) -> int:
-        """The bytes of the batches of `epoch` above seq `after`; counted no further than `enough`."""
+        """Return the size of the batches of `epoch` above seq `after`. Stop counting once it reaches `enough`."""
         size = 0
         for (bytes_,) in self._run(_SIZES_AFTER, (epoch, after)):
             size += bytes_ + OVERHEAD_BYTES
@@ -290,56 +301,62 @@ class Messages:
         return size
 
     def drop(self, epoch: int, seq: int, missing: int, count_max: int, change: Change) -> None:
-        """Turn batches from `seq` on, one after the other, into a gap record until `missing` bytes are free."""
+        """Replace consecutive batches from `seq` on with a gap record, until `missing` bytes are freed or `count_max`
+        is reached.
+        """
         skipped: list[Skipped] = []
-        for found, stream, rows, size in self._run(_BATCHES_FROM, (epoch, seq, count_max)).fetchall():
-            if found != seq + len(skipped) or missing <= 0:
+        for batch_seq, stream, rows, size in self._run(_BATCHES_FROM, (epoch, seq, count_max)).fetchall():
+            if batch_seq != seq + len(skipped) or missing <= 0:
                 break
-            skipped.append(Skipped(found, stream, rows))
+            skipped.append(Skipped(batch_seq, stream, rows))
             missing -= size + OVERHEAD_BYTES
         self._skip_after(epoch, skipped, Reason.DROPPED, change)
         change.counts.dropped_batches += len(skipped)
         change.counts.dropped_rows += sum(item.rows for item in skipped)
 
     def _skip_after(self, epoch: int, skipped: Sequence[Skipped], reason: Reason, change: Change) -> None:
-        """A gap record in the place of the batches `skipped`, joined with the one before when it is alike."""
-        first, last = skipped[0].seq, skipped[-1].seq
-        before = self._run(_SKIP_BEFORE, {"epoch": epoch, "seq": first - 1}).fetchone()
+        """Replace the batches `skipped` with a gap record, merged with the preceding one if they are compatible."""
+        first = skipped[0].seq
+        last = skipped[-1].seq
+        previous = self._run(_SKIP_BEFORE, {"epoch": epoch, "seq": first - 1}).fetchone()
         listed = list(skipped)
-        if before is not None and zlib.crc32(before[1]) == before[2]:
-            together = joined(before[1], reason, listed, SKIP_LISTED_MAX)
-            if together is not None:
-                first, listed = before[0], together
+        if previous is not None and zlib.crc32(previous[1]) == previous[2]:
+            merged = joined(previous[1], reason, listed, SKIP_LISTED_MAX)
+            if merged is not None:
+                first = previous[0]
+                listed = merged
         self.replace(epoch, (first, last), reason, listed, change)
 
     def replace(
         self, epoch: int, seqs: tuple[int, int], reason: Reason, listed: Sequence[Skipped], change: Change
     ) -> None:
-        """Put one gap record in the place of all messages within `seqs` (first, last)."""
+        """Replace all messages within `seqs` (first, last) with one gap record."""
         self.delete(epoch, *seqs, change)
         message = skip_message(self._device, epoch, seqs, reason, listed)
         rows = sum(item.rows for item in listed)
         self.insert(Stored(epoch, *seqs, Kind.SKIP.value, "", rows, zlib.crc32(message), message), change)
 
     def drop_lists(self, epoch: int, change: Change) -> None:
-        """Join the oldest two neighbouring gap records of `epoch` into one without a list, to bound their bytes."""
-        found = self._run(_NEIGHBOURING_SKIPS, (epoch,)).fetchone()
-        if found is not None:
-            self.replace(epoch, found, Reason.DROPPED, [], change)
+        """Merge the two oldest adjacent gap records of `epoch` into one without a list, to limit their size."""
+        seqs = self._run(_NEIGHBOURING_SKIPS, (epoch,)).fetchone()
+        if seqs is not None:
+            self.replace(epoch, seqs, Reason.DROPPED, [], change)
 
     def at(self, epoch: int, seq: int) -> Stored | None:
-        """The message that covers `seq`, or None: its row is gone."""
-        found = self._run(_AT_OR_BEFORE, (epoch, seq)).fetchone()
-        return None if found is None or found[2] < seq else Stored(*found)
+        """Return the row that covers `seq`, or None if it is missing."""
+        row = self._run(_AT_OR_BEFORE, (epoch, seq)).fetchone()
+        return None if row is None or row[2] < seq else Stored(*row)
 
     def next_seq(self, epoch: int, after: int) -> int | None:
-        """The first seq of the message that begins next above `after`."""
-        (found,) = self._run(
+        """Return the first seq of the next message that starts above `after`, or None."""
+        (seq,) = self._run(
             "SELECT min(seq_first) FROM messages WHERE epoch = ? AND seq_first > ?", (epoch, after)
         ).fetchone()
-        return None if found is None else int(found)
+        return None if seq is None else int(seq)
 
     def slice_end(self, epoch: int, acknowledged: int, count_max: int) -> int | None:
-        """The last seq of the first `count_max` messages of `epoch` that end at or below `acknowledged`."""
-        (found,) = self._run(_SLICE_END, (epoch, acknowledged, count_max)).fetchone()
-        return None if found is None else int(found)
+        """Return the last seq of the first `count_max` messages of `epoch` that end at or below `acknowledged`, or
+        None.
+        """
+        (seq,) = self._run(_SLICE_END, (epoch, acknowledged, count_max)).fetchone()
+        return None if seq is None else int(seq)

@@ -1,4 +1,4 @@
-"""What the makers of batches keep beside them in the spool: how far a replayed file was read, what the clock was."""
+"""Key-value properties that producers store in the spool, such as a replayed file's position or the clock's state."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["read_properties", "write_properties"]
 
 
 def write_properties(database: Connection, properties: Mapping[str, str | None]) -> None:
-    """Write them (None: delete) in the transaction of the caller."""
+    """Write properties in the caller's transaction. A value of None deletes the property."""
     for name, value in properties.items():
         if ":" not in name:
             raise RejectError(f"property {name}: names without a colon are the spool's own")
@@ -22,6 +22,6 @@ def write_properties(database: Connection, properties: Mapping[str, str | None])
 
 
 def read_properties(database: Connection, prefix: str) -> dict[str, str]:
-    """Those whose names begin with `prefix`."""
-    found = database.execute("SELECT name, value FROM properties").fetchall()
-    return {name: value for name, value in found if ":" in name and name.startswith(prefix)}
+    """Return the producers' properties whose names start with `prefix`."""
+    rows = database.execute("SELECT name, value FROM properties").fetchall()
+    return {name: value for name, value in rows if ":" in name and name.startswith(prefix)}

@@ -1,10 +1,12 @@
-"""What a full spool does when a batch comes: refuse it, or drop others for it, by the policy that the settings name.
+"""Decide what a full spool does with a new batch, according to the setting `spool_policy`.
 
-    reject                 the caller waits until there is room
-    drop-oldest            the oldest batches go first
-    drop-lowest-priority   the least important go first, the oldest of them, never one more important than what comes
+    reject                 The caller waits until there is space.
+    drop-oldest            The oldest batches are dropped.
+    drop-lowest-priority   The oldest batches of the lowest priority are dropped, but never any with a higher priority
+    than the new batch.
 
-A gap record takes the place of what was dropped; when these fill an eighth of the spool, the oldest lose their lists.
+A gap record replaces the dropped batches. When gap records fill an eighth of the spool, the oldest ones lose their
+lists of batches.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ _DROP_SLICE = 64
 
 
 class Overflow:
-    """The policy of one spool; everything happens in the transaction of the batch that comes."""
+    """Frees space in one spool. It always works inside the transaction that appends the new batch."""
 
     def __init__(self, policy: str, bytes_max: int, messages: Messages, database: Connection) -> None:
         self._policy = policy
@@ -33,10 +35,12 @@ class Overflow:
         self._messages = messages
         self._run = database.execute
         self.protected: Mapping[int, int] = {}
-        """Epoch -> seq up to which nothing is dropped: it is on its way, and most will arrive."""
+        """For each epoch, the seq up to which nothing is dropped. Those batches are in flight, and most will arrive."""
 
     def make_room(self, needed: int, priority: int, epochs: Collection[Epoch], change: Change) -> None:
-        """Room for `needed` bytes of `priority`. RetryError: not now; LimitError: never."""
+        """Ensure space for `needed` bytes of `priority`. Raise RetryError if that is impossible now, LimitError if
+        always.
+        """
         if needed > self._bytes_max:
             raise LimitError("batch bytes", needed, self._bytes_max, "raise spool_bytes_max")
         if (missing := self._missing(needed, change)) <= 0:
@@ -44,17 +48,17 @@ class Overflow:
         lowest = {"reject": PRIORITIES, "drop-oldest": 0, "drop-lowest-priority": priority}[self._policy]
         droppable = [epoch for epoch in epochs if epoch.priority >= lowest]
         if not self._can_free(missing, droppable) or not self._free(needed, droppable, change):
-            held = self._messages.totals.bytes + change.totals.bytes
+            used_bytes = self._messages.totals.bytes + change.totals.bytes
             raise RetryError(
-                f"spool holds {held} of spool_bytes_max {self._bytes_max} bytes and has no room for {needed}; waiting "
-                "until the log has taken some"
+                f"spool holds {used_bytes} of spool_bytes_max {self._bytes_max} bytes and has no room for {needed}; "
+                "waiting for batches to be acknowledged"
             )
 
     def _missing(self, needed: int, change: Change) -> int:
         return self._messages.totals.bytes + change.totals.bytes + needed - self._bytes_max
 
     def _can_free(self, missing: int, droppable: list[Epoch]) -> bool:
-        """Whether there is enough that may be dropped: nothing is dropped for a batch that has no room even so."""
+        """Return True if enough bytes may be dropped. Nothing is dropped for a batch that would still not fit."""
         for epoch in droppable:
             missing -= self._messages.droppable(epoch.epoch, self.protected.get(epoch.epoch, 0), missing)
             if missing <= 0:
@@ -62,14 +66,17 @@ class Overflow:
         return False
 
     def _free(self, needed: int, droppable: list[Epoch], change: Change) -> bool:
-        """Drop until there is room; False, and nothing is dropped, when what tells of it takes too much of that."""
-        before = replace(change.totals), replace(change.counts)
+        """Drop batches until `needed` bytes fit.
+
+        If the gap records leave too little space, undo that and return False.
+        """
+        saved = replace(change.totals), replace(change.counts)
         self._run("SAVEPOINT dropping")
         while (missing := self._missing(needed, change)) > 0:
             victim = self._victim(droppable)
             if victim is None:
                 self._run("ROLLBACK TO dropping")
-                change.totals, change.counts = before
+                change.totals, change.counts = saved
                 break
             epoch, seq = victim
             self._messages.drop(epoch, seq, missing, _DROP_SLICE, change)
@@ -79,11 +86,11 @@ class Overflow:
         return missing <= 0
 
     def _victim(self, droppable: list[Epoch]) -> tuple[int, int] | None:
-        """(epoch, seq) of the batch to drop first."""
+        """Return the (epoch, seq) of the batch to drop next, or None."""
         by_priority = self._policy == "drop-lowest-priority"
         candidates = []
         for epoch in droppable:
-            found = self._messages.first_batch(epoch.epoch, self.protected.get(epoch.epoch, 0))
-            if found is not None:
-                candidates.append((-epoch.priority if by_priority else 0, found[0], epoch.epoch, found[1]))
+            first_batch = self._messages.first_batch(epoch.epoch, self.protected.get(epoch.epoch, 0))
+            if first_batch is not None:
+                candidates.append((-epoch.priority if by_priority else 0, first_batch[0], epoch.epoch, first_batch[1]))
         return min(candidates)[2:] if candidates else None

@@ -1,4 +1,7 @@
-"""The epochs of a spool: numbered series of batches, one for each priority each time that an agent opens its spool."""
+"""The producer sessions of a spool. Each time an agent opens its spool, it starts one session per priority in use.
+
+A session is a numbered series of batches, and is identified by a number called its epoch.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,11 @@ PRIORITIES = 4
 
 @dataclass(slots=True)
 class Epoch:
-    """What the spool knows of one epoch. Up to `acknowledged` all is durable; `last_seq` is the last it made.
-    `own`: made in this opening, so that more may come."""
+    """The state of one producer session.
+
+    Everything up to `acknowledged` is durable in the message log. `last_seq` is the last seq assigned. `own` is True
+    while the session can still get batches, which requires that it was started in this opening of the spool.
+    """
 
     epoch: int
     priority: int
@@ -27,7 +33,7 @@ class Epoch:
 
 
 class Epochs:
-    """Those of an open spool, in its table and in memory; rows are written in the transaction of the caller."""
+    """The sessions of an open spool, in the `epochs` table and in memory. Writes use the caller's transaction."""
 
     def __init__(self, database: Connection, clock: Clock, random_32: Callable[[], int]) -> None:
         self._run = database.execute
@@ -35,37 +41,37 @@ class Epochs:
         self._random_32 = random_32
         self._last_created_s = 0
         self.held: dict[int, Epoch] = {}
-        """By number, every one that was not forgotten."""
+        """All sessions that have not been deleted."""
         self.own: dict[int, Epoch] = {}
-        """By priority, those into which batches go now."""
+        """The sessions that currently receive new batches."""
 
     def stored(self) -> list[tuple[int, int, int]]:
-        """(epoch, priority, acknowledged) of those in the table, as the file is opened."""
-        found = self._run("SELECT value FROM properties WHERE name = 'last_created_s'").fetchone()
-        self._last_created_s = int(found[0]) if found else 0
-        known = self._run("SELECT epoch, priority, watermark FROM epochs").fetchall()
-        if not all(isinstance(number, int) for row in known for number in row):
-            raise TypeError("an epoch is no number")  # a flipped bit in the schema does that
-        return known
+        """Return (epoch, priority, acknowledged seq) of each stored session. Call this when the file is opened."""
+        property_row = self._run("SELECT value FROM properties WHERE name = 'last_created_s'").fetchone()
+        self._last_created_s = int(property_row[0]) if property_row else 0
+        rows = self._run("SELECT epoch, priority, watermark FROM epochs").fetchall()
+        if not all(isinstance(number, int) for row in rows for number in row):
+            raise TypeError("an epoch is not a number")  # A flipped bit in the schema can cause this.
+        return rows
 
     def new(self, priority: int) -> Epoch:
-        """One with a number that no epoch had before, not yet in the table."""
+        """Return a session with an epoch that was never used before. It is not stored yet."""
         number = new_epoch(self._clock.time_us(), self._random_32(), self._last_created_s)
         return Epoch(number, priority, acknowledged=0, last_seq=0, own=True)
 
     def insert(self, epoch: Epoch) -> None:
-        """Write its row."""
-        # Also when the transaction fails: a number that was tried is not tried again.
+        """Write the session's row."""
+        # This stays in effect if the transaction fails, so an epoch is never tried twice.
         self._last_created_s = epoch_created_s(epoch.epoch)
         self._run("INSERT INTO epochs VALUES (?, ?, 0)", (epoch.epoch, epoch.priority))
         self._run("INSERT OR REPLACE INTO properties VALUES ('last_created_s', ?)", (self._last_created_s,))
 
     def delete(self, epoch: int) -> None:
-        """Delete its row."""
+        """Delete the session's row."""
         self._run("DELETE FROM epochs WHERE epoch = ?", (epoch,))
 
     def add(self, epoch: Epoch) -> None:
-        """Its row is committed."""
+        """Register a session in memory, after its row has been committed."""
         self.held[epoch.epoch] = epoch
         if epoch.own:
             self.own[epoch.priority] = epoch

@@ -1,14 +1,17 @@
-"""The spool: batches on the device's own disk until the log has them.
+"""The spool: a durable queue that keeps batches on the device's disk until the message log has them.
 
-Each time it is opened, the spool begins a new epoch for each priority: a series of batches numbered 1, 2, 3 ... Epochs
-of earlier openings are only sent and emptied. So a spool that was copied, or restored from a backup, never gives one
-number to two different batches. A gap record takes the place of what was dropped or is damaged.
+Each time the spool is opened, it starts a new producer session for each priority. A session is identified by its epoch,
+and numbers its batches 1, 2, 3 and so on (the seq). Sessions from earlier openings are only sent and emptied. So a
+spool that was copied or restored from a backup never gives the same number to two different batches. A gap record
+replaces any batch that was dropped or is corrupt.
 
-    accepted  ->  held  ->  the log has it  ->  trimmed
+    accepted  ->  unacknowledged  ->  acknowledged by a bridge  ->  trimmed (deleted)
 
-**Delivery**: what `append` accepted survives kill -9 and loss of power, because its commit is synced first (once for
-all batches that came together). Only what a bridge has acknowledged is trimmed.
-**Bounds**: `bytes_max` over all messages, OVERHEAD_BYTES added to each; `overflow.py` says what happens then.
+Guarantees: a batch that `append` has accepted survives kill -9 and power failure, because the commit is synced first.
+Batches that arrive together share one sync. Only batches that a bridge has acknowledged are trimmed.
+
+Limits: all messages together, each counted with OVERHEAD_BYTES, may take `bytes_max`. `overflow.py` describes what
+happens when the spool is full.
 """
 
 from __future__ import annotations
@@ -40,16 +43,16 @@ from .sessions import PRIORITIES, Epoch, Epochs
 __all__ = ["Held", "NewBatch", "Place", "Spool", "SpoolSettings", "read_ledger"]
 
 _Message: TypeAlias = bytes
-"""The class below has a property `bytes`."""
+"""An alias, because the property `Spool.bytes` hides the built-in type inside that class."""
 TRIM_SLICE = 256
 _VACUUM_BYTES = 1024 * 1024
 _FREE_BYTES_KEPT = 16 * 1024 * 1024
-"""16 MiB for the batches to come, so that steady traffic does not grow and shrink the file in turn."""
+"""This much free space stays in the file, so that steady traffic does not make it grow and shrink repeatedly."""
 
 
 @dataclass(frozen=True, slots=True)
 class SpoolSettings:
-    """What the agent's settings say of its spool."""
+    """The agent's settings that concern the spool."""
 
     bytes_max: int = 256 * limits.MIB
     policy: str = "reject"
@@ -59,11 +62,11 @@ class SpoolSettings:
 
 @dataclass(frozen=True, slots=True)
 class NewBatch:
-    """A batch that has no place yet. Priority 0 is the most important, PRIORITIES - 1 the least.
+    """A batch that has no seq yet. Priority 0 is the highest, and PRIORITIES - 1 is the lowest.
 
-    `followers` of the same priority are accepted together with it or not at all, right behind it. `properties` are
-    written in the same transaction (None: deleted): what its maker must know after a crash of how far it came. They
-    are accepted with the batch or not at all, and nobody but the maker reads them.
+    `followers` are batches of the same priority that are appended directly after this one, atomically with it.
+    `properties` are written in the same transaction, and a value of None deletes one. They let the producer record its
+    progress for crash recovery, and nothing else reads them.
     """
 
     stream: str
@@ -79,7 +82,7 @@ class NewBatch:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where an accepted batch stands; the last one of those accepted together, and the bytes of all of them."""
+    """The position of an accepted batch. With followers, `seq` is that of the last batch and `bytes` is their total."""
 
     epoch: int
     seq: int
@@ -89,53 +92,57 @@ class Place:
 
 @dataclass(slots=True)
 class _Appending(Change):
-    """What an append has changed so far: epochs it made (by priority), last seqs (by epoch)."""
+    """The uncommitted effects of an append: new sessions by priority, and last seqs by epoch."""
 
     made: dict[int, Epoch] = field(default_factory=dict)
     last_seqs: dict[int, int] = field(default_factory=dict)
 
 
 class Spool:
-    """An open spool; one thread at a time may use it."""
+    """An open spool. Only one thread at a time may use it."""
 
     def __init__(
         self, directory: Path, device: str, settings: SpoolSettings, clock: Clock, *, random_32: Callable[[], int]
     ) -> None:
-        """Open or make the spool in `directory`. StopError: in use, another device's, a newer version's, no spool."""
+        """Open or create the spool in `directory`.
+
+        Raise StopError if it is in use, belongs to another device, has a newer format or is not a spool.
+        """
         self.device = check_device(device)
         self._settings = settings
         self._file = SpoolFile(directory, device)
         self.damage = self._file.damage
-        """What opening found to be lost, "" when nothing is."""
+        """A description of the data that was found to be lost on opening, or an empty string."""
         self._run = self._file.database.execute
         self._messages = Messages(self._file.database, device, ledger=settings.ledger)
         self._epochs = Epochs(self._file.database, clock, random_32)
         self._overflow = Overflow(settings.policy, settings.bytes_max, self._messages, self._file.database)
         self.unsent = Unsent(self._file, self._messages, self._epochs, compress=settings.compress)
-        """Changes what was never sent."""
+        """Rewrites batches that have never been sent."""
         self.message_bytes_max: int | None = None
-        """The largest message that the brokers take, where they say so: larger batches are accepted in parts."""
+        """The largest message that the brokers accept, if they announce a limit. Larger batches are split on append."""
         try:
             self._load()
         except sqlite3.Error as error:
             self._file.close()
             raise self._file.classified(error) from None
         except (TypeError, ValueError) as error:
-            # A damaged row holds what nobody has written: numbers that are none.
+            # A corrupt row can hold other types where numbers belong.
             self._file.close()
             raise self._file.damaged(f"a row cannot be read ({error})") from None
 
     def _load(self) -> None:
-        known = self._epochs.stored()
-        last_seqs, sound = self._messages.last_seqs()
-        if not sound:
+        stored_sessions = self._epochs.stored()
+        last_seqs, index_is_consistent = self._messages.last_seqs()
+        if not index_is_consistent:
             with self._file.transaction():
                 self._messages.index_again()
-        for epoch, priority, acknowledged in known:
+        for epoch, priority, acknowledged in stored_sessions:
             last_seq = max(acknowledged, last_seqs.pop(epoch, 0))
             self._epochs.add(Epoch(epoch, priority, acknowledged, last_seq, own=False))
         for epoch, last_seq in last_seqs.items():
-            # Its row is damaged: what is left of it is sent, and the log says how far it has it.
+            # The session's own row is corrupt. Send its remaining messages; the bridge will report how far the log has
+            # them.
             with self._file.transaction():
                 self._run("INSERT INTO epochs VALUES (?, ?, 0)", (epoch, PRIORITIES - 1))
             self._epochs.add(Epoch(epoch, PRIORITIES - 1, 0, last_seq, own=False))
@@ -143,43 +150,46 @@ class Spool:
 
     @property
     def counts(self) -> Counts:
-        """Batches and rows since it was opened."""
+        """The counts of batches and rows since the spool was opened."""
         return self._messages.counts
 
     def epochs(self) -> list[Epoch]:
-        """Every epoch that was not forgotten, in the order in which they were made."""
+        """Return all sessions that have not been deleted, oldest first."""
         return sorted(self._epochs.held.values(), key=lambda epoch: epoch.epoch)
 
     @property
     def bytes(self) -> int:
-        """What the messages take, OVERHEAD_BYTES each included."""
+        """The total size of the messages, including OVERHEAD_BYTES for each."""
         return self._messages.totals.bytes
 
     @property
     def batches(self) -> int:
-        """Batches held."""
+        """The number of batches in the spool."""
         return self._messages.totals.batches
 
     @property
     def drained(self) -> bool:
-        """Whether all that was accepted is at or below an acknowledgement."""
-        # A copy: another thread may ask while this one adds an epoch.
+        """Whether every accepted batch has been acknowledged."""
+        # Iterate over a copy, because another thread may read this property while a session is being added.
         return all(epoch.acknowledged >= epoch.last_seq for epoch in list(self._epochs.held.values()))
 
     # -- append ------------------------------------------------------------------------------------------------
 
     def append(self, batches: Sequence[NewBatch]) -> list[Place | EdgewaterError]:
-        """Accept what there is room for, in one transaction; the answers are in the order of `batches`.
+        """Append the batches that fit, in one transaction, and return one result per batch in the same order.
 
-        RetryError as an answer: no room now, or none for one before it of the same function and priority, which must
-        not be overtaken. RejectError: never. Raises RetryError for all of them when the disk is full, StopError when
-        the file is damaged; then none was accepted.
+        A result is the batch's position or an error. RetryError means that there is no space now, either for this batch
+        or for an earlier one of the same function and priority, which it must not overtake. RejectError means that the
+        batch can never be accepted.
+
+        Raise RetryError if the disk is full, and StopError if the file is corrupt. No batch is accepted in either case.
         """
         change = _Appending()
         with self._file.transaction():
-            answers = self._append_in_order(batches, change)
+            results = self._append_in_order(batches, change)
             if not change.last_seqs:
-                # A commit would write what was dropped in vain and put back, four times a second.
+                # Nothing was accepted. A commit would only write batches that were dropped and restored, four times a
+                # second.
                 self._run("ROLLBACK")
             crash_point("agent.spool.before_commit")
         crash_point("agent.spool.after_commit")
@@ -188,52 +198,55 @@ class Spool:
             self._epochs.add(epoch)
         for number, seq in change.last_seqs.items():
             self._epochs.held[number].last_seq = seq
-        return answers
+        return results
 
     def _append_in_order(self, batches: Sequence[NewBatch], change: _Appending) -> list[Place | EdgewaterError]:
-        answers = []
-        waiting: dict[tuple[str, int], RetryError] = {}
+        results = []
+        blocked: dict[tuple[str, int], RetryError] = {}
         for batch in batches:
-            of = batch.function, batch.priority
-            answer = waiting.get(of) or self._append_one(batch, change)
-            if isinstance(answer, RetryError):
-                waiting[of] = answer
-            answers.append(answer)
-        return answers
+            producer = batch.function, batch.priority
+            result = blocked.get(producer) or self._append_one(batch, change)
+            if isinstance(result, RetryError):
+                blocked[producer] = result
+            results.append(result)
+        return results
 
     def _append_one(self, batch: NewBatch, change: _Appending) -> Place | EdgewaterError:
-        known = change.made.get(batch.priority) or self._epochs.own.get(batch.priority)
-        epoch = known or self._epochs.new(batch.priority)
-        first = change.last_seqs.get(epoch.epoch, epoch.last_seq) + 1
+        existing_session = change.made.get(batch.priority) or self._epochs.own.get(batch.priority)
+        epoch = existing_session or self._epochs.new(batch.priority)
+        first_seq = change.last_seqs.get(epoch.epoch, epoch.last_seq) + 1
         try:
-            together = [part for each in (batch, *batch.followers) for part in self._parts(each)]
+            parts = [part for member in (batch, *batch.followers) for part in self._parts(member)]
             if not 0 <= batch.priority < PRIORITIES:
                 raise RejectError(f"priority {batch.priority}; use 0 (most important) to {PRIORITIES - 1}")
-            messages = [self._message(each, epoch.epoch, seq) for seq, each in enumerate(together, first)]
-            needed = sum(len(message) + OVERHEAD_BYTES for message in messages)
+            messages = [self._message(member, epoch.epoch, seq) for seq, member in enumerate(parts, first_seq)]
+            needed_bytes = sum(len(message) + OVERHEAD_BYTES for message in messages)
             epochs = (*self._epochs.held.values(), *change.made.values())
-            self._overflow.make_room(needed, batch.priority, epochs, change)
+            self._overflow.make_room(needed_bytes, batch.priority, epochs, change)
         except (RejectError, RetryError) as error:
             return error
-        if known is None:
+        if existing_session is None:
             self._epochs.insert(epoch)
             change.made[batch.priority] = epoch
-        for seq, (each, message) in enumerate(zip(together, messages, strict=True), first):
-            self._insert_batch(each, epoch.epoch, seq, message, change)
+        for seq, (member, message) in enumerate(zip(parts, messages, strict=True), first_seq):
+            self._insert_batch(member, epoch.epoch, seq, message, change)
         write_properties(self._file.database, batch.properties)
-        last = first + len(messages) - 1
-        change.last_seqs[epoch.epoch] = last
-        return Place(epoch.epoch, last, batch.priority, sum(map(len, messages)))
+        last_seq = first_seq + len(messages) - 1
+        change.last_seqs[epoch.epoch] = last_seq
+        return Place(epoch.epoch, last_seq, batch.priority, sum(map(len, messages)))
 
     def _parts(self, batch: NewBatch) -> list[NewBatch]:
-        most = self.message_bytes_max
-        if most is None or len(batch.body) + limits.HEADER_BYTES_MAX < most // 2:
+        bytes_max = self.message_bytes_max
+        if bytes_max is None or len(batch.body) + limits.HEADER_BYTES_MAX < bytes_max // 2:
             return [batch]
 
-        def size(body: _Message, rows: int) -> int:
+        def encoded_size(body: _Message, rows: int) -> int:
             return len(self._message(replace(batch, body=body, rows=rows), 1, 1))
 
-        return [replace(batch, body=body, rows=rows) for body, rows in cut_body(batch.body, batch.rows, size, most)]
+        return [
+            replace(batch, body=body, rows=rows)
+            for body, rows in cut_body(batch.body, batch.rows, encoded_size, bytes_max)
+        ]
 
     def _message(self, batch: NewBatch, epoch: int, seq: int) -> _Message:
         return wire.encode_batch(
@@ -256,131 +269,140 @@ class Spool:
         change.counts.accepted_rows += batch.rows
 
     def properties(self, prefix: str) -> dict[str, str]:
-        """What makers of batches have written under names that begin with `prefix`."""
+        """Return the producers' properties whose names start with `prefix`."""
         try:
             return read_properties(self._file.database, prefix)
         except sqlite3.Error as error:
             raise self._file.classified(error) from None
 
     def write_properties(self, properties: Mapping[str, str | None]) -> None:
-        """Write properties without a batch, in a transaction of their own. Errors as `append` raises them."""
+        """Write properties in their own transaction, without a batch. Raise the same errors as `append`."""
         with self._file.transaction() as database:
             write_properties(database, properties)
 
     def protect(self, positions: Mapping[int, int]) -> None:
-        """Do not drop seqs at or below these (epoch -> seq): they are on their way, and most will arrive."""
+        """Exempt the seqs up to `positions[epoch]` from being dropped. They are in flight, and most of them will
+        arrive.
+        """
         self._overflow.protected = dict(positions)
 
     # -- read --------------------------------------------------------------------------------------------------
 
     def read(self, epoch: int, seq: int, bytes_max: int, count_max: int) -> list[Held]:
-        """Messages of `epoch` in order, from the one that covers `seq`: at most `count_max` and `bytes_max` bytes,
-        yet at least one when there is any. What is damaged becomes a gap record first."""
-        state = self._epochs.held[epoch]
-        seq = max(seq, state.acknowledged + 1)
-        found: list[Held] = []
+        """Return the messages of `epoch` in order, starting with the one that covers `seq`.
+
+        The result is limited to `count_max` messages and `bytes_max` bytes, but has at least one message if any exists.
+        A corrupt message is first replaced with a gap record.
+        """
+        session = self._epochs.held[epoch]
+        seq = max(seq, session.acknowledged + 1)
+        messages: list[Held] = []
         try:
-            while seq <= state.last_seq and len(found) < count_max:
-                held = self._held_at(state, seq)
-                bytes_max -= len(held.message)
-                if found and bytes_max < 0:
+            while seq <= session.last_seq and len(messages) < count_max:
+                spooled = self._held_at(session, seq)
+                bytes_max -= len(spooled.message)
+                if messages and bytes_max < 0:
                     break
-                found.append(held)
-                seq = held.seq_last + 1
+                messages.append(spooled)
+                seq = spooled.seq_last + 1
         except sqlite3.Error as error:
             raise self._file.classified(error) from None
         except (TypeError, ValueError, struct.error, RejectError) as error:
-            # The last two: a damaged row has numbers that no message can carry.
+            # struct.error and RejectError mean that a corrupt row has numbers that no message can encode.
             raise self._file.damaged(f"a row cannot be read ({error})") from None
-        return found
+        return messages
 
-    def _held_at(self, state: Epoch, seq: int) -> Held:
-        """The message that covers `seq`; a gap record made now, when it is damaged or its row is gone."""
-        stored = self._messages.at(state.epoch, seq)
+    def _held_at(self, session: Epoch, seq: int) -> Held:
+        """Return the message that covers `seq`. If it is corrupt or missing, store and return a gap record instead."""
+        stored = self._messages.at(session.epoch, seq)
         if stored is not None and stored.right_last != stored.seq_last:
             with self._file.transaction():
                 self._messages.correct_last(stored)
                 crash_point("agent.mend.before_commit")
             crash_point("agent.mend.after_commit")
-            stored = self._messages.at(state.epoch, seq)
+            stored = self._messages.at(session.epoch, seq)
         if stored is not None and stored.undamaged:
             return stored.held
         if stored is None:
-            after = self._messages.next_seq(state.epoch, seq)
-            seqs, listed = (seq, state.last_seq if after is None else after - 1), []
+            next_seq = self._messages.next_seq(session.epoch, seq)
+            seqs = (seq, session.last_seq if next_seq is None else next_seq - 1)
+            listed = []
         else:
-            seqs, listed = (stored.seq_first, stored.seq_last), stored.listed
+            seqs = (stored.seq_first, stored.seq_last)
+            listed = stored.listed
         change = Change()
         with self._file.transaction():
-            self._messages.replace(state.epoch, seqs, Reason.DAMAGED, listed, change)
+            self._messages.replace(session.epoch, seqs, Reason.DAMAGED, listed, change)
             crash_point("agent.skip.before_commit")
         crash_point("agent.skip.after_commit")
         change.counts.damaged_batches = seqs[1] - seqs[0] + 1
         change.counts.damaged_rows = sum(item.rows for item in listed)
         self._messages.committed(change)
-        return self._held_at(state, seq)
+        return self._held_at(session, seq)
 
     # -- new epochs --------------------------------------------------------------------------------------------
 
     @property
     def own(self) -> list[Epoch]:
-        """The epochs into which batches go now."""
+        """The sessions that currently receive new batches."""
         return list(self._epochs.own.values())
 
     def end(self, epoch: int) -> None:
-        """No batch goes into this epoch of this opening any more: the next one of its priority makes a new one."""
-        state = self._epochs.held[epoch]
-        state.own = False
-        del self._epochs.own[state.priority]
+        """Stop appending to an active session. The next batch of its priority starts a new session."""
+        session = self._epochs.held[epoch]
+        session.own = False
+        del self._epochs.own[session.priority]
 
     # -- trim --------------------------------------------------------------------------------------------------
 
     def trim(self, epoch: int, acknowledged: int) -> bool:
-        """Delete the next slice of messages at or below `acknowledged`, and keep the acknowledged seq; True when more
-        are left.
+        """Store the acknowledged seq and delete the next slice of messages up to it. Return True if more remain.
 
-        An acknowledgement that is lower than the one kept changes nothing; one above the last seq counts as the last
-        seq. Nothing else frees the spool: a broker's PUBACK does not say that a message is on any disk.
+        An acknowledgement below the stored one does not lower it, and one above the last seq counts as the last seq.
+        Only a bridge's acknowledgement may be passed here, because a broker's PUBACK does not mean that a message is on
+        any disk.
         """
-        state = self._epochs.held[epoch]
-        acknowledged = max(state.acknowledged, min(acknowledged, state.last_seq))
+        session = self._epochs.held[epoch]
+        acknowledged = max(session.acknowledged, min(acknowledged, session.last_seq))
         change = Change()
         with self._file.transaction():
             crash_point("agent.trim.before")
             end = self._messages.slice_end(epoch, acknowledged, TRIM_SLICE)
             if end is not None:
                 batches, rows = self._messages.delete(epoch, 0, end, change)
-                change.counts.trimmed_batches, change.counts.trimmed_rows = batches, rows
+                change.counts.trimmed_batches = batches
+                change.counts.trimmed_rows = rows
             self._run("UPDATE epochs SET watermark = ? WHERE epoch = ?", (acknowledged, epoch))
             crash_point("agent.trim.before_commit")
         crash_point("agent.trim.after")
-        state.acknowledged = acknowledged
+        session.acknowledged = acknowledged
         self._messages.committed(change)
         return end is not None and end < acknowledged
 
     def shrink(self) -> bool:
-        """Give a slice of free pages back to the disk, if there are many; True when more are left."""
+        """Return a slice of free pages to the file system if there are many. Return True if more remain."""
         pages = _VACUUM_BYTES // self._file.page_bytes
         try:
             free = self._run("PRAGMA freelist_count").fetchone()[0] - _FREE_BYTES_KEPT // self._file.page_bytes
             if free > 0:
-                # A script: `execute` takes one step of a statement without columns, and each step frees one page.
+                # This needs `executescript`: `execute` runs only one step of a statement without columns, and each step
+                # frees one page.
                 self._file.database.executescript(f"PRAGMA incremental_vacuum({min(free, pages)})")
         except sqlite3.Error as error:
             raise self._file.classified(error) from None
         return bool(free > pages)
 
     def forget(self, epoch: int) -> None:
-        """Forget an old epoch that is drained. RejectError for one that is not, or that this opening made."""
-        state = self._epochs.held[epoch]
-        if state.own or state.acknowledged < state.last_seq:
+        """Delete a drained session. Raise RejectError if it is still active or has unacknowledged batches."""
+        session = self._epochs.held[epoch]
+        if session.own or session.acknowledged < session.last_seq:
             raise RejectError(
-                f"epoch {epoch} at watermark {state.acknowledged} of {state.last_seq} "
-                f"({'this' if state.own else 'an earlier'} opening) is not to be forgotten yet"
+                f"epoch {epoch} at watermark {session.acknowledged} of {session.last_seq} "
+                f"({'this' if session.own else 'an earlier'} opening) is not to be forgotten yet"
             )
         change = Change()
         with self._file.transaction():
-            self._messages.delete(epoch, 0, state.last_seq, change)
+            self._messages.delete(epoch, 0, session.last_seq, change)
             self._epochs.delete(epoch)
             crash_point("agent.forget.before_commit")
         crash_point("agent.forget.after_commit")
@@ -388,5 +410,5 @@ class Spool:
         del self._epochs.held[epoch]
 
     def close(self) -> None:
-        """Close the file; everything accepted is in it."""
+        """Close the file. Everything that was accepted is already on disk."""
         self._file.close()

@@ -1,1 +1,1 @@
-"""From the spool over MQTT to the bridges, and what they answer."""
+"""Send the spool's batches to the bridges over MQTT, and process their acknowledgements."""

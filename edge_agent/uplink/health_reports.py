@@ -1,6 +1,6 @@
-"""Tells the people who look after many devices how this one is: a short message now and then, beside the batches.
+"""Periodically publish a short report on this device's health, for fleet monitoring.
 
-Nothing waits for a report, and one that is lost is followed by the next.
+Reports are not acknowledged or resent. The next report replaces a lost one.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ __all__ = ["REPORT_INTERVAL_S", "Reporting"]
 
 REPORT_INTERVAL_S = 10.0
 _PAUSE_S = 1.0
-"""Between two reports, however often the problem changes."""
+"""The minimum time between two reports, however often the problem changes."""
 
 
 class Reporting:
-    """Of one agent, for the sender's thread."""
+    """Publishes one agent's reports. Use it from the sender's thread."""
 
     def __init__(self, spool: Spool, clock: Clock, problems: Problems) -> None:
         self._spool = spool
@@ -29,22 +29,23 @@ class Reporting:
         self._topic = topics.report_topic(spool.device)
         self._reported = ""
         self.at_s = float("inf")
-        """When the next one is due; the first with the connection."""
+        """When the next report is due. The first one is sent on connecting."""
         self.other_problem = ""
-        """What troubles the identity or the functions; set by the main thread."""
+        """The current problem with the certificate or the functions. The main thread sets it."""
 
-    def end(self, line: BrokerLine, now_s: float) -> None:
-        """Say the last word of a process that ends in order: its silence is none, and what it held is durable."""
+    def end(self, failover: BrokerLine, now_s: float) -> None:
+        """Report a clean shutdown, so that the device is not considered offline. Its backlog is safe in the spool."""
         self.at_s = now_s
-        self.turn(line, now_s, ended=True)
+        self.turn(failover, now_s, ended=True)
 
-    def turn(self, line: BrokerLine, now_s: float, *, ended: bool = False) -> None:
-        """Send a report when it is time, or when the problem is another one."""
+    def turn(self, failover: BrokerLine, now_s: float, *, ended: bool = False) -> None:
+        """Send a report if the interval has passed or the problem has changed."""
         problem = self._problems.latest or self.other_problem
-        soon = problem != self._reported and now_s >= self.at_s - REPORT_INTERVAL_S + _PAUSE_S
-        if not line.usable or (now_s < self.at_s and not soon):
+        problem_changed = problem != self._reported and now_s >= self.at_s - REPORT_INTERVAL_S + _PAUSE_S
+        if not failover.usable or (now_s < self.at_s and not problem_changed):
             return
-        self._reported, self.at_s = problem, now_s + REPORT_INTERVAL_S
+        self._reported = problem
+        self.at_s = now_s + REPORT_INTERVAL_S
         report = health_reports.make_report(
             time_us=self._clock.time_us(),
             backlog_batches=self._spool.batches,
@@ -53,4 +54,4 @@ class Reporting:
             problem=problem,
             ended=ended,
         )
-        line.publish(self._topic, health_reports.encode_report(report))
+        failover.publish(self._topic, health_reports.encode_report(report))

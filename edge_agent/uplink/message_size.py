@@ -1,6 +1,6 @@
-"""How large messages may be: brokers that speak MQTT 5 say so when they take a connection.
+"""Track the maximum message size that MQTT 5 brokers announce when they accept a connection.
 
-It is kept in the spool, so that what is accepted before the next connection fits too.
+The limit is stored in the spool, so that batches accepted before the next connection fit too.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _PREFIX = "broker:bytes_max:"
 
 
 class MessageSize:
-    """Of one spool; `several`: whether the device has more than one broker, so that batches must fit all of them."""
+    """Sets a spool's maximum message size. If the device has `several` brokers, batches must fit all of them."""
 
     def __init__(self, spool: Spool, topic: str, *, several: bool) -> None:
         self._spool = spool
@@ -28,17 +28,18 @@ class MessageSize:
         self._use()
 
     def told(self, connection: Connection) -> None:
-        """A broker has taken the connection, and has named its limit or none."""
-        before, name = self._known, _PREFIX + connection.name
-        self._known = {key: value for key, value in before.items() if self._several and key != name}
-        if (found := connection.payload_bytes_max(self._topic)) is not None:
-            self._known[name] = str(found)
-        if self._known != before:
-            with suppress(RetryError):  # a full disk: it is told again with the next connection
-                self._spool.write_properties({**dict.fromkeys(before), **self._known})
+        """Record the limit that the broker announced for this connection, or that it announced none."""
+        previous = self._known
+        name = _PREFIX + connection.name
+        self._known = {key: value for key, value in previous.items() if self._several and key != name}
+        if (bytes_max := connection.payload_bytes_max(self._topic)) is not None:
+            self._known[name] = str(bytes_max)
+        if self._known != previous:
+            with suppress(RetryError):  # If the disk is full, the limit is only kept in memory.
+                self._spool.write_properties({**dict.fromkeys(previous), **self._known})
         self._use()
 
     def _use(self) -> None:
-        # A damaged row holds what nobody has written.
+        # A corrupt row may not hold a number.
         sizes = [int(value) for value in self._known.values() if str(value).isdecimal()]
         self._spool.message_bytes_max = min(sizes, default=None)

@@ -1,16 +1,18 @@
-"""One MQTT connection of the agent; the only module here that imports paho.
+"""One MQTT connection of the agent. This is the only module in the package that imports paho.
 
-A connection has a client and a thread of its own, and is not used again once it has ended: so nothing that an
-earlier connection left in paho's queues is ever sent on a later one. MQTT 3.1.1 or 5, always a clean session: what
-must not be lost is in the spool. Beside the device's own topic it listens at those that functions want (`listen`);
-what comes there goes to `take`, not into the queue of events.
+Each connection has its own client and thread, and is never reused. So nothing left in paho's queues is ever sent on a
+later connection. It speaks MQTT 3.1.1 or 5, always with a clean session, because everything that must survive is in the
+spool. It subscribes to the device's acknowledgement topic, whose messages become events. It also subscribes to the
+functions' topics (`listen`), whose messages go directly to the `take` callback.
 
-**Delivery**: QoS 1. A PUBACK only makes room in the queue here; it says nothing about the log. Messages for functions
-are acknowledged when `take` has them: nobody keeps those that come while the agent is away.
-**Bounds**: at most `queued_bytes_max` bytes and QUEUED_MESSAGES_MAX messages wait for their PUBACK (`has_room`); the
-network thread runs neither SQLite nor functions, it hands over events, and waits where the taker's queue is full; for
-functions it never waits. Of a packet over PACKET_BYTES_MAX, whoever sent it, the beginning is kept, longer than any
-taker takes; the rest is thrown away as it comes.
+Guarantees: batches are published with QoS 1. A PUBACK only frees space in the send queue and says nothing about the
+message log. A message for a function is acknowledged once `take` has received it. Messages published while the agent is
+disconnected are not kept for it.
+
+Limits: at most `queued_bytes_max` bytes and QUEUED_MESSAGES_MAX messages wait for a PUBACK (see `has_room`). The
+network thread runs neither SQLite nor functions. It blocks if the event queue is full, but never for a function. An
+incoming packet is truncated at about PACKET_BYTES_MAX, which is more than any consumer accepts, and the rest is
+discarded as it arrives.
 """
 
 from __future__ import annotations
@@ -57,27 +59,27 @@ QUEUED_MESSAGES_MAX = 1024
 _IN_FLIGHT_MAX = 100
 _LOOP_S = 1.0
 PACKET_BYTES_MAX = MIB + 128 * KIB
-"""More than a topic and what a function's mailbox takes."""
+"""This is larger than a topic plus the largest payload that a function's mailbox accepts."""
 _READ_BYTES = 64 * KIB
 RECEIVE_MAX = 100
-"""Messages that the broker sends before we have acknowledged the first (MQTT 5)."""
+"""The number of unacknowledged messages that the broker may send (Receive Maximum in MQTT 5)."""
 _OWN_REASON = 0x80
-"""paho's own for a connection that broke; a broker gives those above."""
+"""The reason code that paho itself reports for a broken connection. Higher codes come from the broker."""
 _FRAME_BYTES = 32
-"""Of a PUBLISH, beside topic and payload."""
+"""The size of a PUBLISH packet apart from its topic and payload."""
 _PROTOCOLS = {"3.1.1": MQTTProtocolVersion.MQTTv311, "5": MQTTProtocolVersion.MQTTv5}
 
 
 @dataclass(frozen=True, slots=True)
 class Connected:
-    """The broker took the connection and the subscription."""
+    """The broker has accepted the connection and the subscription to the device's topic."""
 
     connection: Connection
 
 
 @dataclass(frozen=True, slots=True)
 class Disconnected:
-    """The connection could not be made, or has ended; nothing follows."""
+    """The connection has failed or ended. No further events follow."""
 
     connection: Connection
     reason: str
@@ -85,7 +87,7 @@ class Disconnected:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A message on the device's own topic."""
+    """A message has arrived on the device's acknowledgement topic."""
 
     connection: Connection
     payload: bytes
@@ -94,14 +96,14 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class RoomAgain:
-    """The queue was full and has room now."""
+    """The send queue was full and has space again."""
 
     connection: Connection
 
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionAnswered:
-    """The broker took a subscription that `Connection.listen` asked for, or `refused` says why not."""
+    """The broker's response to a subscription made by `listen`. `refused` is the reason if it was denied."""
 
     connection: Connection
     message_id: int
@@ -111,16 +113,18 @@ class SubscriptionAnswered:
 Event: TypeAlias = Connected | Disconnected | Received | RoomAgain | SubscriptionAnswered
 
 Take: TypeAlias = Callable[[str, bytes, bool, tuple[str, ...]], None]
-"""(topic, payload, whether the broker had kept it, the filters for which it came: none where the broker does not say)
-of a message for functions; called in the network thread, and must not wait."""
+"""Receives a message for functions: its topic, its payload, its retain flag and the filters that it matched.
+
+The filters are empty if the broker does not report them. The callback runs in the network thread and must not block.
+"""
 
 
 def no_function(_topic: str, _payload: bytes, _retained: bool, _filters: tuple[str, ...]) -> None:
-    """Where no function listens."""
+    """Discard the message. This is the default where no function subscribes."""
 
 
 def _no_delay(_client: paho.Client, _userdata: Any, sock: Any) -> None:
-    # Without it Nagle and delayed acknowledgements make one QoS 1 exchange take 44 ms.
+    # Without this, Nagle's algorithm and delayed ACKs make each QoS 1 exchange take 44 ms.
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
@@ -130,14 +134,19 @@ def _threaded(_client: paho.Client, _userdata: Any, _sock: Any) -> None:
 
 
 class _Client(paho.Client):
-    """paho, which would leave the socket of a TLS handshake that fails to the collector, and would take a packet of
-    256 MiB into a device's memory."""
+    """A paho client with two fixes.
+
+    It closes the socket of a failed TLS handshake instead of leaving it to the garbage collector. It also truncates
+    huge packets instead of reading up to 256 MiB into a device's memory.
+    """
 
     told = ""
-    """What the broker said of our certificate: with TLS 1.3 only after the handshake, instead of an answer."""
+    """Why the broker rejected the client certificate. With TLS 1.3 this arrives after the handshake, instead of
+    CONNACK.
+    """
 
     def _sock_recv(self, bufsize: int) -> bytes:
-        """For a packet's body paho asks for all that is missing of it."""
+        """Read from the socket. For a packet's body, paho passes the number of all missing bytes as `bufsize`."""
         try:
             return self._received(bufsize)
         except ssl.SSLError as error:
@@ -148,19 +157,19 @@ class _Client(paho.Client):
         packet = self._in_packet
         if bufsize <= _READ_BYTES or len(packet["packet"]) < PACKET_BYTES_MAX:
             return super()._sock_recv(min(bufsize, _READ_BYTES))
-        # The end, which paho has to see, is longer than what is read here at once.
-        passed = len(super()._sock_recv(_READ_BYTES))
-        if not passed:
+        # More than _READ_BYTES remain, so this never discards the end of the packet, which paho has to see.
+        discarded = len(super()._sock_recv(_READ_BYTES))
+        if not discarded:
             return b""
-        packet["to_process"] -= passed
+        packet["to_process"] -= discarded
         raise BlockingIOError
 
     def awaits(self, message_id: int) -> bool:
-        """Within on_publish: whether that was a message of QoS 1."""
+        """Return True if the message was published with QoS 1. This is valid only inside `on_publish`."""
         return message_id in self._out_messages
 
     def keep_to(self, receive_maximum: int) -> None:
-        """Have no more messages in flight than the broker takes; before the first is sent."""
+        """Apply the broker's Receive Maximum. Call this before the first message is published."""
         self._max_inflight_messages = min(_IN_FLIGHT_MAX, receive_maximum)
 
     def _ssl_wrap_socket(self, tcp_sock: socket.socket) -> ssl.SSLSocket:
@@ -169,8 +178,11 @@ class _Client(paho.Client):
 
 
 class Connection:
-    """One attempt and, if it succeeds, one connection; `deliver` is called in its thread for every event, and must not
-    wait for a RoomAgain to be taken. All other methods belong to one thread, the one that publishes."""
+    """One connection attempt and, if it succeeds, the resulting connection.
+
+    `deliver` is called in the network thread for every event, and must not block on a SendQueueReady. Unless noted
+    otherwise, the public methods must all be called from the one thread that publishes.
+    """
 
     def __init__(
         self,
@@ -184,8 +196,11 @@ class Connection:
         version: str = "3.1.1",
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        """`topic`, the device's own, is subscribed at once; what comes on others goes to `take`. `name` is the URL
-        without user and password. `tls` is used for mqtts URLs (None: the system's authorities)."""
+        """Prepare a connection to `url`. The attribute `name` is that URL without credentials.
+
+        `topic` is the device's own topic and is subscribed on connecting. Messages on other topics go to `take`. `tls`
+        is used for mqtts URLs; None means the system's CA certificates.
+        """
         self.url = url
         self._address = parse_mqtt_url(url)
         self.name = str(self._address)
@@ -204,16 +219,16 @@ class Connection:
         self._packet_bytes_max: int | None = None
         self._answered = self._left = False
         self.refused = ""
-        """Why the broker refused a message (MQTT 5; with 3.1.1 it says nothing), the latest."""
+        """The latest reason for which the broker rejected a message. Only MQTT 5 brokers report this."""
         self._client = self._make_client(client_id, version, tls)
         self._thread = threading.Thread(target=self._run, name="mqtt", daemon=True)
 
     def _make_client(self, client_id: str, version: str, tls: ssl.SSLContext | None) -> _Client:
-        five = version == "5"
+        is_mqtt5 = version == "5"
         client = _Client(
             CallbackAPIVersion.VERSION2,
             client_id=client_id,
-            clean_session=None if five else True,
+            clean_session=None if is_mqtt5 else True,
             protocol=_PROTOCOLS[version],
             reconnect_on_failure=False,
         )
@@ -233,23 +248,23 @@ class Connection:
         return client
 
     def start(self) -> None:
-        """Begin to connect; Connected or Disconnected will be delivered."""
+        """Start connecting. A Connected or Disconnected event follows."""
         self._thread.start()
 
     def close(self, timeout_s: float = 2.0) -> None:
-        """Send DISCONNECT after what is queued already, and wait for the thread to end."""
+        """Send DISCONNECT after the queued packets, and wait for the thread to exit."""
         self._client.disconnect()
         if self._thread.is_alive():
             self._thread.join(timeout_s)
 
     def leave(self) -> None:
-        """As `close`, but waits for nothing."""
+        """Disconnect like `close()`, but without waiting."""
         self._left = True
         self._client.disconnect()
 
     def has_room(self) -> bool:
-        """Whether `publish` may be called. After False, RoomAgain will be delivered."""
-        # Announced first: a PUBACK that comes between the two lines is then either seen here or delivered.
+        """Return True if `publish()` may be called. After False, a SendQueueReady event follows."""
+        # Set the flag first, so that a concurrent PUBACK is either counted here or causes an event.
         self._full = True
         self._settle()
         self._full = self._queued_bytes >= self._queued_bytes_max or len(self._queued) >= QUEUED_MESSAGES_MAX
@@ -260,13 +275,16 @@ class Connection:
             self._queued_bytes -= self._queued.pop(self._acknowledged.popleft(), 0)
 
     def payload_bytes_max(self, topic: str) -> int | None:
-        """The largest payload on `topic` that the broker takes, once it is connected and where it says so (MQTT 5)."""
-        most = self._packet_bytes_max
-        return None if most is None else max(1, most - len(topic) - _FRAME_BYTES)
+        """Return the largest payload that the broker accepts on `topic`, or None if it has announced no limit."""
+        packet_bytes_max = self._packet_bytes_max
+        return None if packet_bytes_max is None else max(1, packet_bytes_max - len(topic) - _FRAME_BYTES)
 
     def publish(self, topic: str, payload: bytes, expires_s: int = 0) -> bool:
-        """Queue one message, QoS 1, not retained; False when the connection has ended. `expires_s`: of no use after so
-        long (0: always of use), which MQTT 5 tells the broker."""
+        """Queue a message with QoS 1, not retained. Return False if the connection has ended or the message is too
+        large.
+
+        `expires_s` is the MQTT 5 message expiry interval, and 0 means no expiry.
+        """
         size = len(topic) + len(payload) + _FRAME_BYTES
         if self._packet_bytes_max is not None and size > self._packet_bytes_max:
             self._reason = f"a message of {size} bytes, the broker takes {self._packet_bytes_max}; {advice(0x95)}"
@@ -284,7 +302,7 @@ class Connection:
         return True
 
     def tell(self, topic: str, payload: bytes) -> None:
-        """Send with QoS 0, or not at all; from any thread."""
+        """Publish with QoS 0, on a best-effort basis. Any thread may call this."""
         self._client.publish(topic, payload)
 
     def resubscribe(self, topic_filter: str) -> None:
@@ -292,9 +310,11 @@ class Connection:
         self._subscriptions.repeat(topic_filter)
 
     def listen(self, filters: tuple[str, ...]) -> None:
-        """Have messages for these topic filters come; SubscriptionAnswered will be delivered for what is asked of the
-        broker. After the end nothing happens."""
-        missing, left = self._subscriptions.want(filters)
+        """Subscribe and unsubscribe so that messages for exactly these filters arrive.
+
+        Each SUBSCRIBE leads to a SubscriptionResult event. This has no effect once the connection has ended.
+        """
+        missing, obsolete = self._subscriptions.want(filters)
         for topic_filter in missing:
             properties = None
             if self._subscriptions.identified:
@@ -302,12 +322,12 @@ class Connection:
                 properties.SubscriptionIdentifier = self._subscriptions.number(topic_filter)
             _, message_id = self._client.subscribe(topic_filter, qos=1, properties=properties)
             self._subscriptions.asked(topic_filter, message_id)
-        for topic_filter in left:
+        for topic_filter in obsolete:
             self._client.unsubscribe(topic_filter)
 
-    def settled(self, answer: SubscriptionAnswered) -> list[str]:
-        """The topic filters of functions that an answer is about."""
-        return self._subscriptions.answered(answer.message_id, answer.refused)
+    def settled(self, result: SubscriptionAnswered) -> list[str]:
+        """Record a subscription's result, and return the functions' topic filters that it applies to."""
+        return self._subscriptions.answered(result.message_id, result.refused)
 
     # -- in the network thread ---------------------------------------------------------------------------------
 
@@ -325,7 +345,7 @@ class Connection:
         self._deliver(Disconnected(self, self._reason or "connection lost"))
 
     def _options(self) -> dict[str, Any]:
-        """What CONNECT says beside user and client id."""
+        """Return the arguments for CONNECT other than the credentials and the client id."""
         if self._version != "5":
             return {}
         properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
@@ -366,7 +386,7 @@ class Connection:
 
     def _on_message(self, _client: paho.Client, _userdata: Any, message: paho.MQTTMessage) -> None:
         if message.topic == self._topic:
-            # One byte more than there may be is enough to be refused, and events wait in a queue.
+            # Truncate to keep the event queue small. One excess byte is enough for the message to be rejected.
             self._deliver(Received(self, bytes(message.payload[: MESSAGE_BYTES_MAX + 1]), message.topic))
         else:
             identifiers = getattr(message.properties, "SubscriptionIdentifier", ())
@@ -374,7 +394,7 @@ class Connection:
             self._take(message.topic, bytes(message.payload), message.retain, filters)
 
     def _on_publish(self, _client: paho.Client, _userdata: Any, mid: int, reason: Any, _properties: Any) -> None:
-        # paho holds the lock that `publish` needs: nothing here may wait. The thread that publishes does the sums.
+        # paho holds the lock that `publish` needs, so this must not block. The publishing thread updates the totals.
         if not self._client.awaits(mid):
             return
         self._acknowledged.append(mid)

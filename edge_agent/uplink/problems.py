@@ -1,4 +1,4 @@
-"""What troubles an agent now, for its log, its status and its reports."""
+"""Track the agent's current problems for its log, its status file and its health reports."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ log = logging.getLogger("edgewater.agent")
 
 @dataclass(slots=True)
 class Problems:
-    """What troubles the agent now, by what it was about to do; `latest` may be read by another thread."""
+    """The current error of each activity, such as "connect" or "trim". Other threads may read `latest`."""
 
     latest: str = ""
     _found: dict[str, str] = field(default_factory=dict)
 
-    def note(self, doing: str, error: str) -> None:
-        """Keep what is wrong with `doing` until it succeeds."""
-        if error != self._found.get(doing):
+    def note(self, activity: str, error: str) -> None:
+        """Keep `error` until the activity succeeds, and log it if it is new."""
+        if error != self._found.get(activity):
             log.warning("%s", error)
-            self._found.pop(doing, None)
-            self._found[doing] = self.latest = error
+            self._found.pop(activity, None)
+            self._found[activity] = self.latest = error
 
-    def clear(self, doing: str) -> None:
-        """It succeeded: nothing is wrong with it any more."""
-        if self._found and self._found.pop(doing, None) is not None:
+    def clear(self, activity: str) -> None:
+        """Forget the error of an activity that has succeeded."""
+        if self._found and self._found.pop(activity, None) is not None:
             self.latest = next(reversed(self._found.values()), "")
 
-    def __contains__(self, doing: str) -> bool:
-        return doing in self._found
+    def __contains__(self, activity: str) -> bool:
+        return activity in self._found

@@ -1,20 +1,21 @@
-"""Decides what a device sends next, when it asks a bridge how far the log has it, and what the spool may delete.
+"""The device's side of the acknowledgement protocol: what to send next, when to query a bridge, and what to trim.
 
-The shell around it (`sender.py`) tells what happened - connected, an acknowledgement came, a batch was appended - with
-the time, and does what this module says. One connection has one nonce.
+This module does no I/O. `sender.py` reports events to it together with the time, and acts on its results. A hello is
+the message that asks a bridge for the acknowledged seq of each epoch. Each connection has its own nonce.
 
-    connected -> hello (nonce, epochs held) -> first acknowledged seq of an epoch: send from acknowledged + 1
-    an epoch without progress for stall_s (doubling to STALL_MAX_S, with jitter) -> hello again, then likewise
-    a bridge that has just taken up the shard invites -> hello again at once, then likewise
+- After connecting, send a hello. When an epoch's acknowledged seq arrives, resume sending from the next seq.
+- If an epoch makes no progress for `stall_s` (doubling up to STALL_MAX_S, with jitter), send another hello.
+- If a bridge that has just been assigned the shard sends an invitation, send another hello immediately.
 
-A hello also names drained epochs that are to be closed, so that a bridge whose log was set back learns what it lost.
-An epoch begun in this opening of which nothing was ever sent needs no answer of its own: its acknowledged seq is 0.
+A hello also lists drained epochs that are about to be closed, so that a bridge whose log was truncated learns what it
+lost. A new epoch of which nothing was ever sent needs no response of its own, because its acknowledged seq is 0.
 
-**Delivery**: an epoch's acknowledged seq never goes back, and nothing above it is ever trimmed. Acknowledgements of
-another connection (nonce) are ignored; a lower one only answers a hello.
-**Bounds**: unacknowledged bytes up to `unacked_bytes_max` (one message is always allowed) and messages up to
-UNACKED_MESSAGES_MAX; an invitation is followed once in INVITED_INTERVAL_S; a hello names HELLO_EPOCHS_MAX epochs,
-oldest first, and the next ones when those are drained.
+Guarantees: an epoch's acknowledged seq never decreases, and nothing above it is ever trimmed. Acknowledgements with
+another connection's nonce are ignored. A lower acknowledged seq only counts as the response to a hello.
+
+Limits: at most `unacked_bytes_max` bytes and UNACKED_MESSAGES_MAX messages are in flight, but one message is always
+allowed. At most one invitation per INVITED_INTERVAL_S is followed. A hello lists at most HELLO_EPOCHS_MAX epochs,
+active ones first and then the oldest. Further epochs follow once those are drained.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ INVITED_INTERVAL_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class UplinkSettings:
-    """What the agent's settings say of its uplink."""
+    """The agent's settings that concern the send window."""
 
     unacked_bytes_max: int = limits.UNACKED_BYTES_MAX_DEFAULT
     stall_s: float = 2.0
@@ -48,7 +49,10 @@ class UplinkSettings:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Send from `epoch`, `seq` on, at most `bytes_max` and `count_max`; `alone`: one message even if it is larger."""
+    """An instruction to send up to `bytes_max` bytes and `count_max` messages of `epoch`, starting at `seq`.
+
+    `alone` means that nothing is in flight, so one message may be sent even if it is larger.
+    """
 
     epoch: int
     seq: int
@@ -68,12 +72,12 @@ class _Epoch:
     sent_last: int = 0
     """The highest seq that may have been sent."""
     held_back: bool = False
-    """Whether the broker does not take its next message."""
+    """Whether the broker does not accept the session's next message."""
     answered: bool = False
     closing: bool = False
-    """Whether a hello has named it only to learn that it can be closed."""
+    """Whether a hello has listed the session only to confirm that it can be closed."""
     durable: bool = False
-    """Whether a bridge has said on this connection that the log has all of it."""
+    """Whether a bridge has confirmed on this connection that the log has the whole session."""
     unsent: bool = False
     stalls: int = 0
     stall_at_s: float | None = None
@@ -81,14 +85,14 @@ class _Epoch:
 
     @property
     def waiting(self) -> bool:
-        """Whether the bridge owes an answer for this epoch."""
+        """Whether a response from the bridge is outstanding for this session."""
         if self.acknowledged >= self.last_seq:
             return self.closing and not self.durable
         return bool(self.in_flight) or (not self.answered and not self.unsent)
 
     @property
     def drained(self) -> bool:
-        """Whether it is to be closed: nothing is left in it, and nothing will come."""
+        """Whether the session can be closed, because it is fully acknowledged and gets no more batches."""
         return not self.own and self.acknowledged >= self.last_seq
 
     @property
@@ -97,7 +101,7 @@ class _Epoch:
 
 
 class Uplink:
-    """The state of one device's uplink over all its connections."""
+    """Tracks what one device has sent and what was acknowledged, across all its connections."""
 
     def __init__(self, settings: UplinkSettings, generator: random.Random, new_nonce: Callable[[], bytes]) -> None:
         self._settings = settings
@@ -111,64 +115,62 @@ class Uplink:
         self._session_stalls = 0
         self._invited_at_s = -INVITED_INTERVAL_S
         self.kept_above = EPOCH_MAX
-        """Epochs above this one are not sent yet: their times may still be corrected (see `unset_clock`)."""
+        """Epochs above this number are not sent yet, because their timestamps may still be corrected
+        (`edge_agent/clock`).
+        """
         self.unacked_bytes = 0
         self.copies = Copies()
         self.undone = False
-        """Whether somebody else gives seqs in the epochs of this opening (see `copies.py`)."""
+        """Whether another copy of this agent has used seqs of the active sessions (see `clone_detection.py`)."""
         self._unacked_messages = 0
 
-    # -- what happened in the spool ----------------------------------------------------------------------------
-
     def hold(self, epoch: int, priority: int, acknowledged: int, last_seq: int) -> None:
-        """An epoch of an earlier opening, at start."""
+        """Register a session from an earlier opening of the spool, at startup."""
         self._add(
             _Epoch(epoch, priority, acknowledged, last_seq, own=False, position=acknowledged + 1, sent_last=last_seq)
         )
 
     def appended(self, epoch: int, priority: int, seq: int) -> None:
-        """The spool accepted `seq`, the next one of an epoch of this opening."""
-        found = self._epochs.get(epoch)
-        if found is None:
+        """Record that the spool has accepted `seq` in an active session."""
+        session = self._epochs.get(epoch)
+        if session is None:
             self._add(_Epoch(epoch, priority, 0, seq, own=True, unsent=True))
         else:
-            found.last_seq = seq
+            session.last_seq = seq
 
     def _add(self, epoch: _Epoch) -> None:
         self._epochs[epoch.epoch] = epoch
-        self._ordered = sorted(self._epochs.values(), key=lambda each: each.order)
+        self._ordered = sorted(self._epochs.values(), key=lambda session: session.order)
 
     def forget(self, epoch: int) -> None:
-        """The spool has forgotten a drained epoch."""
+        """Remove a session that the spool has deleted."""
         self._clear_in_flight(self._epochs.pop(epoch))
-        self._ordered = sorted(self._epochs.values(), key=lambda each: each.order)
+        self._ordered = sorted(self._epochs.values(), key=lambda session: session.order)
 
     @property
     def epochs(self) -> set[int]:
-        """The epochs that it knows."""
+        """The epochs of all registered sessions."""
         return set(self._epochs)
 
     def never_sent(self, epoch: int) -> bool:
-        """Whether nobody but this device can know of the epoch."""
-        found = self._epochs[epoch]
-        return found.unsent and not found.sent_last
+        """Return True if no batch of the epoch has ever left this device."""
+        session = self._epochs[epoch]
+        return session.unsent and not session.sent_last
 
     def may_be_sent(self, epoch: int, seq: int) -> bool:
-        """Whether a broker may have the message of this seq: then it must stay as it is."""
+        """Return True if a broker may have the message with this seq, which must then never be changed."""
         return seq <= self._epochs[epoch].sent_last
 
     def hold_back(self, epoch: int) -> None:
-        """Send nothing of this epoch on this connection: the broker does not take what is next."""
+        """Send no more of this epoch on this connection, because the broker does not accept its next message."""
         self._epochs[epoch].held_back = True
 
     def ended(self, epoch: int) -> None:
-        """No batch will go into this epoch of this opening any more: it is drained and closed like earlier ones."""
+        """Record that a session gets no more batches, so that it is drained and closed like earlier ones."""
         self._epochs[epoch].own = False
 
-    # -- what happened on the connection -----------------------------------------------------------------------
-
     def connected(self, now_s: float) -> Hello:
-        """A new connection listens for acknowledgements: what to say first."""
+        """Start a new connection that is subscribed to acknowledgements, and return the hello to send first."""
         self.disconnected()
         self._nonce = self._new_nonce()
         self.copies.connected(self._nonce)
@@ -177,68 +179,71 @@ class Uplink:
         return self._hello()
 
     def disconnected(self) -> None:
-        """The connection is gone; what is under way may or may not arrive."""
+        """Record that the connection has ended. The messages in flight may or may not arrive."""
         self._nonce = None
         self._session_answered = False
         for epoch in self._ordered:
             self._ask(epoch)
             self._clear_in_flight(epoch)
-            epoch.stall_at_s, epoch.stalls = None, 0
+            epoch.stall_at_s = None
+            epoch.stalls = 0
             epoch.held_back = False
 
     @staticmethod
     def _ask(epoch: _Epoch) -> None:
-        """From now on the position of `epoch` needs an answer, unless nothing of it was ever sent."""
+        """Require a bridge's response before more of `epoch` is sent, unless nothing of it was ever sent."""
         epoch.answered = epoch.durable = False
         epoch.unsent = epoch.unsent and epoch.position == 1
 
     def _hello(self) -> Hello:
-        assert self._nonce is not None, "a hello is said on a connection"
-        # This opening's own first: earlier epochs that nobody answers for must not shut them out. Drained ones last.
-        held = sorted(self._ordered, key=lambda epoch: (not epoch.own, epoch.drained, epoch.epoch))
-        held = held[: limits.HELLO_EPOCHS_MAX]
-        for epoch in held:
+        assert self._nonce is not None, "a hello needs a connection"
+        # Active sessions come first, so that earlier ones that get no response cannot crowd them out. Drained ones come
+        # last.
+        sessions = sorted(self._ordered, key=lambda epoch: (not epoch.own, epoch.drained, epoch.epoch))
+        sessions = sessions[: limits.HELLO_EPOCHS_MAX]
+        for epoch in sessions:
             epoch.closing = epoch.drained
-        named = sorted((HeldEpoch(epoch.epoch, epoch.acknowledged + 1, True) for epoch in held), key=lambda h: h.epoch)
-        return make_hello(self._nonce, tuple(named))
+        entries = sorted(
+            (HeldEpoch(epoch.epoch, epoch.acknowledged + 1, True) for epoch in sessions), key=lambda entry: entry.epoch
+        )
+        return make_hello(self._nonce, tuple(entries))
 
-    def received(self, answer: Acknowledgement, now_s: float) -> list[tuple[int, int]]:
-        """What an acknowledgement message moved: (epoch, acknowledged seq), each higher than ever before."""
-        if answer.nonce != self._nonce:
-            self.copies.heard(answer.nonce, now_s)
+    def received(self, message: Acknowledgement, now_s: float) -> list[tuple[int, int]]:
+        """Process an acknowledgement message, and return (epoch, acknowledged seq) for each session that advanced."""
+        if message.nonce != self._nonce:
+            self.copies.heard(message.nonce, now_s)
             return []
         self._session_answered = True
-        moved = []
-        for number, told in answer.acknowledgements:
+        advanced = []
+        for number, acknowledged in message.acknowledgements:
             epoch = self._epochs.get(number)
             if epoch is not None and epoch.own:
-                self.undone |= self.copies.told_of_own(number, told, epoch.sent_last)
+                self.undone |= self.copies.told_of_own(number, acknowledged, epoch.sent_last)
             elif epoch is not None:
-                self.copies.told(number, told, epoch.last_seq)
-            if epoch is not None and self._acknowledge(epoch, min(told, epoch.last_seq), now_s):
-                moved.append((number, epoch.acknowledged))
-        return moved
+                self.copies.told(number, acknowledged, epoch.last_seq)
+            if epoch is not None and self._acknowledge(epoch, min(acknowledged, epoch.last_seq), now_s):
+                advanced.append((number, epoch.acknowledged))
+        return advanced
 
     def _acknowledge(self, epoch: _Epoch, acknowledged: int, now_s: float) -> bool:
-        """The bridge's acknowledged seq of one epoch; whether it is higher than the one known."""
+        """Apply the bridge's acknowledged seq to one session, and return True if it advanced."""
         epoch.durable = acknowledged >= epoch.last_seq
-        moved = acknowledged > epoch.acknowledged
+        advanced = acknowledged > epoch.acknowledged
         epoch.acknowledged = max(acknowledged, epoch.acknowledged)
-        first_answer = not epoch.answered
-        if first_answer:
+        is_first_response = not epoch.answered
+        if is_first_response:
             epoch.answered = True
             epoch.position = epoch.acknowledged + 1
             self._clear_in_flight(epoch)
         epoch.position = max(epoch.position, epoch.acknowledged + 1)
         while epoch.in_flight and epoch.in_flight[0][0] <= epoch.acknowledged:
             self._left_flight(epoch.in_flight.popleft())
-        if moved:
+        if advanced:
             epoch.stalls = 0
-        # An acknowledgement that does not move is no progress: the timer goes on, or what was lost would never be sent
-        # again.
-        if moved or first_answer or not epoch.waiting:
+        # An acknowledgement that does not advance must not reset the timer, or lost messages would never be resent.
+        if advanced or is_first_response or not epoch.waiting:
             self._arm(epoch, now_s)
-        return moved
+        return advanced
 
     def _left_flight(self, message: tuple[int, int]) -> None:
         self.unacked_bytes -= message[1]
@@ -249,7 +254,7 @@ class Uplink:
             self._left_flight(epoch.in_flight.popleft())
 
     def invited(self, now_s: float) -> Hello | None:
-        """A bridge has taken up this device's shard: a hello, unless one was said for that just before."""
+        """Return a hello for a bridge that has just been assigned this device's shard, or None if one was just sent."""
         if self._nonce is None or now_s < self._invited_at_s + INVITED_INTERVAL_S:
             return None
         self._invited_at_s = now_s
@@ -265,7 +270,7 @@ class Uplink:
         epoch.stall_at_s = now_s + self._stalls.after_s(epoch.stalls + 1) if epoch.waiting else None
 
     def stall_at_s(self) -> float | None:
-        """When to call `stalled` at the latest, or None."""
+        """Return the latest time at which to call `check_stalls()`, or None."""
         if self._nonce is None:
             return None
         if not self._session_answered:
@@ -273,7 +278,7 @@ class Uplink:
         return min((epoch.stall_at_s for epoch in self._ordered if epoch.stall_at_s is not None), default=None)
 
     def stalled(self, now_s: float) -> Hello | None:
-        """A hello, when the bridge owes an answer for too long. Call at `stall_at_s`, and about once a second."""
+        """Return a hello if a bridge's response is overdue. Call this at `stall_at_s()`, and about once a second."""
         if self._nonce is None:
             return None
         if not self._session_answered:
@@ -297,16 +302,16 @@ class Uplink:
 
     @property
     def session_answered(self) -> bool:
-        """Whether a bridge has answered on this connection."""
+        """Whether a bridge has responded on this connection."""
         return self._session_answered
 
     @property
     def positions(self) -> dict[int, int]:
-        """Per epoch with messages under way, the last seq sent."""
+        """The last seq sent, for each epoch that has messages in flight."""
         return {epoch.epoch: epoch.position - 1 for epoch in self._ordered if epoch.in_flight}
 
     def next_read(self) -> Read | None:
-        """What to send next: the most important priority, in it the oldest epoch, in it the next seq."""
+        """Return what to send next, or None. The highest priority goes first, and within it the oldest epoch."""
         if not self._session_answered:
             return None
         bytes_left = self._settings.unacked_bytes_max - self.unacked_bytes
@@ -322,28 +327,31 @@ class Uplink:
         return None
 
     def sent(self, epoch: int, seq_last: int, size: int, now_s: float) -> None:
-        """A message of `size` bytes up to `seq_last` is on its way."""
-        found = self._epochs[epoch]
-        found.position = seq_last + 1
-        found.sent_last = max(found.sent_last, seq_last)
-        found.in_flight.append((seq_last, size))
+        """Record that a message of `size` bytes, ending at `seq_last`, is in flight."""
+        session = self._epochs[epoch]
+        session.position = seq_last + 1
+        session.sent_last = max(session.sent_last, seq_last)
+        session.in_flight.append((seq_last, size))
         self.unacked_bytes += size
         self._unacked_messages += 1
-        if found.stall_at_s is None:
-            self._arm(found, now_s)
+        if session.stall_at_s is None:
+            self._arm(session, now_s)
 
     def closable(self) -> list[tuple[int, int]]:
-        """(epoch, last seq) of drained epochs, once a bridge has said that the log still has all of them: where it was
-        set back, the hello makes the bridge record what is lost, and after a close nobody would ask.
+        """Return (epoch, last seq) of the drained sessions that a bridge has confirmed to be complete in the log.
 
-        One made later than an epoch of which the log has nothing yet has to wait: a month after its close the dedup
-        state would take that one for an old copy's, and what the device still holds of it would never be written to the
-        log."""
-        unheard = min(
-            (each.epoch for each in self._ordered if not each.acknowledged and each.last_seq), default=EPOCH_MAX
+        The confirmation matters if the log was truncated: the hello makes the bridge record the loss, and after a close
+        nothing would ask again.
+
+        A session must also wait if the log has nothing yet of an older session. A month after the close, deduplication
+        would treat the older one as an old copy, and its remaining batches would never be written to the log.
+        """
+        oldest_unacknowledged = min(
+            (session.epoch for session in self._ordered if not session.acknowledged and session.last_seq),
+            default=EPOCH_MAX,
         )
         return [
             (epoch.epoch, epoch.last_seq)
             for epoch in self._ordered
-            if epoch.drained and epoch.durable and epoch.epoch < unheard
+            if epoch.drained and epoch.durable and epoch.epoch < oldest_unacknowledged
         ]

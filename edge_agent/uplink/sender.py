@@ -1,11 +1,15 @@
-"""The thread that brings a device's batches to the log: it owns the spool and the connection to a broker.
+"""The sender thread, which owns the spool and the broker connection and moves batches to the message log.
 
-Everything comes to it through one bounded queue: batches from the functions' side, events from the network thread. In
-each turn it appends new batches (`intake.py`), judges the events, frees the spool of what the log has (`trimming.py`),
-says hello where it is time, sends up to TURN_BYTES and now and then a report (`reporting.py`). `Uplink` decides what is
-sent and when a bridge is asked.
+All its input arrives through one bounded queue: batches from the functions, and events from the network thread. Each
+iteration of its loop does the following:
 
-**Bounds**: INBOX_MAX things wait in the queue, then those who bring them wait.
+1. Append new batches to the spool (`spool_writer.py`).
+2. Handle the connection's events, including acknowledgements.
+3. Delete acknowledged batches (`spool_trimming.py`).
+4. Send a hello if one is due, and up to ITERATION_BYTES_MAX of messages. `SendWindow` decides both.
+5. Send a health report if one is due (`health_reports.py`).
+
+Limits: the queue holds INBOX_MAX items. When it is full, the other threads block.
 """
 
 from __future__ import annotations
@@ -53,20 +57,21 @@ log = logging.getLogger("edgewater.agent")
 
 @dataclass(frozen=True, slots=True)
 class _Wake:
-    """Nothing but a reason to look around."""
+    """A queue item that only wakes the thread."""
 
 
 Subscribed: TypeAlias = Callable[[str, str], None]
-"""(topic filter, why the broker refused it or nothing); called in the sender's thread."""
+"""Receives a topic filter and the reason why the broker denied it, or an empty string. It runs in the sender's thread.
+"""
 
 
 def _nobody_asked(_topic_filter: str, _refused: str) -> None:
-    """Where no function wants topics."""
+    """Do nothing. This is the default where no function subscribes to topics."""
 
 
 @dataclass(slots=True)
 class SenderStatus:
-    """Numbers since the process began, for the status file; read by another thread."""
+    """The connection's state and counters since the process started. The main thread reads them for the status file."""
 
     connected_url: str = ""
     session_answered: bool = False
@@ -80,12 +85,12 @@ class SenderStatus:
 
     @property
     def last_error(self) -> str:
-        """The latest problem that is not over."""
+        """The most recent problem that is still unresolved."""
         return self.problems.latest
 
 
 class Sender:
-    """See the module. `run` is the thread; `turn` is one turn of it, for tests."""
+    """The sender thread. `run()` is its loop, and tests call `run_once()` directly."""
 
     def __init__(
         self,
@@ -101,20 +106,23 @@ class Sender:
         commit_interval_s: float = 0.0,
         closes: bool = True,
     ) -> None:
-        """`closes`: whether this is the device's only spool, so that the log may take older epochs for old copies' a
-        month after it has closed one."""
+        """Set `closes` only if this is the device's only spool.
+
+        It enables close records. A month after a close, deduplication treats older unknown epochs as those of an old
+        copy.
+        """
         self.spool = spool
         self.uplink = uplink
         self.status = SenderStatus()
         self.turns = 0
-        """Grows while the thread gets on; read by another one."""
+        """Increases while the loop makes progress. The main thread reads it for the watchdog."""
         self.failure: BaseException | None = None
         self._problems = self.status.problems
         self.line = BrokerLine(reconnect, connect, self.deliver, self._problems)
         self._clock = clock
         self._subscribed = subscribed
         self.clock_keeper = clock_keeper
-        """While there is something to do about a clock that was not set at boot."""
+        """Set while a clock that was unset at boot still needs handling."""
         self._clock_at_s = 0.0
         if clock_keeper is None:
             release(spool)
@@ -141,16 +149,15 @@ class Sender:
     # -- from other threads ------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the thread."""
         self._thread.start()
 
     def submit(self, submitted: Submitted) -> None:
-        """Hand over a batch; waits while the queue is full."""
+        """Queue a batch for the spool, blocking while the queue is full."""
         self._submitted += 1
         self._inbox.put(submitted)
 
     def deliver(self, event: Event) -> None:
-        """Hand over an event; a RoomAgain is only a hint, and left out where the queue is full."""
+        """Queue a connection event. A SendQueueReady is only a hint, so it is dropped if the queue is full."""
         if isinstance(event, RoomAgain):
             try:
                 self._inbox.put_nowait(event)
@@ -160,35 +167,35 @@ class Sender:
             self._inbox.put(event)
 
     def want(self, topic_filters: tuple[str, ...]) -> None:
-        """Listen at these topics from now on, on every connection."""
+        """Subscribe to these filters on the current connection and all later ones."""
         self.line.filters = topic_filters
         self.wake()
 
     def resubscribe(self, topic_filter: str) -> None:
-        """Subscribe to a filter again without leaving it, so that the broker repeats its retained messages."""
+        """Subscribe to a filter again without unsubscribing, so that the broker resends its retained messages."""
         self.line.resubscriptions.append(topic_filter)
         self.wake()
 
     def connect_anew(self) -> None:
-        """Come to the broker with a new client certificate; the connection that there is stays until that is taken."""
+        """Reconnect with a new client certificate. The current connection stays open until the new one is accepted."""
         self.line.connect_anew(self._clock.monotonic_s())
         self.wake()
 
     def hurry(self) -> None:
-        """Commit at once from now on: functions are about to end, and wait for their answers."""
+        """Commit without delay from now on, because the functions are stopping and wait for their acknowledgements."""
         self.intake.hurry()
         self._trimming.hurry()
         self.wake()
 
     def stop(self) -> None:
-        """End the thread after its turn, close connection and spool."""
+        """Stop the thread after its current iteration. It closes the connection and the spool."""
         self._stopping.set()
         self.wake()
         if self._thread.ident is not None:
             self._thread.join()
 
     def wake(self) -> None:
-        """Make the thread look around."""
+        """Make the thread run an iteration."""
         try:
             self._inbox.put_nowait(_Wake())
         except queue.Full:
@@ -196,13 +203,16 @@ class Sender:
 
     @property
     def idle(self) -> bool:
-        """Whether all handed over is in the spool, and all in the spool durable. For the thread that submits."""
+        """Whether every submitted batch is spooled and acknowledged by a bridge.
+
+        Read it from the thread that submits.
+        """
         return self._submitted == self.intake.settled and self.spool.drained
 
     # -- the thread --------------------------------------------------------------------------------------------
 
     def run(self) -> None:
-        """Turn after turn until `stop`, or until something fails for good (`failure`)."""
+        """Loop until `stop()` is called or a fatal error occurs, which is stored in `failure`."""
         try:
             while not self._stopping.is_set():
                 self.turn(self._take())
@@ -217,23 +227,23 @@ class Sender:
     def _end(self) -> None:
         if self.failure is None:
             self.reporting.end(self.line, self._clock.monotonic_s())
-        # The network thread may be waiting to deliver: make room for it, or it never ends.
+        # The network thread may be blocked on the full queue, and would then never exit.
         while not self._inbox.empty():
             self._inbox.get_nowait()
         self.line.close()
         self.spool.close()
 
     def _take(self) -> list[Submitted | Event | _Wake]:
-        """What has come, after waiting for it until something is due."""
-        found: list[Submitted | Event | _Wake] = []
-        pause_s = self._pause_s()
+        """Return the queued items, waiting for the first one until the next deadline."""
+        items: list[Submitted | Event | _Wake] = []
+        timeout_s = self._pause_s()
         try:
-            found.append(self._inbox.get(timeout=pause_s) if pause_s > 0 else self._inbox.get_nowait())
-            while len(found) < _TURN_THINGS_MAX:
-                found.append(self._inbox.get_nowait())
+            items.append(self._inbox.get(timeout=timeout_s) if timeout_s > 0 else self._inbox.get_nowait())
+            while len(items) < _TURN_THINGS_MAX:
+                items.append(self._inbox.get_nowait())
         except queue.Empty:
             pass
-        return found
+        return items
 
     def _pause_s(self) -> float:
         if self._more_to_send:
@@ -246,20 +256,20 @@ class Sender:
         due += [at_s for at_s in others if at_s is not None]
         return max(0.0, min(due) - now_s)
 
-    def turn(self, things: Sequence[Submitted | Event | _Wake]) -> None:
-        """One turn with what has come."""
+    def turn(self, items: Sequence[Submitted | Event | _Wake]) -> None:
+        """Run one iteration of the loop with the items that have arrived."""
         self.turns += 1
         now_s = self._clock.monotonic_s()
         if self.clock_keeper is not None:
             self._keep_clock(self.clock_keeper, now_s)
         self._renewal.turn(now_s)
-        self.intake.waiting += [thing for thing in things if isinstance(thing, Submitted)]
+        self.intake.waiting += [item for item in items if isinstance(item, Submitted)]
         self.intake.turn(self.clock_keeper, now_s)
-        for thing in things:
-            if isinstance(thing, (Submitted, _Wake)):
+        for item in items:
+            if isinstance(item, (Submitted, _Wake)):
                 continue
-            if self.line.counts(thing, now_s):
-                self._judge(thing, now_s)
+            if self.line.counts(item, now_s):
+                self._judge(item, now_s)
         self._trimming.trim(now_s)
         if self.line.turn(now_s):
             self._disconnected()
@@ -270,25 +280,25 @@ class Sender:
 
     # -- a clock that is not set -------------------------------------------------------------------------------
 
-    def _keep_clock(self, keeper: ClockKeeper, now_s: float) -> None:
+    def _keep_clock(self, corrector: ClockKeeper, now_s: float) -> None:
         if now_s < self._clock_at_s:
             return
         try:
-            place = keeper.turn(now_s, answered=self.uplink.session_answered)
+            position = corrector.turn(now_s, answered=self.uplink.session_answered)
         except RetryError as error:
             self._clock_at_s = now_s + _RETRY_S
             self._problems.note("clock", str(error))
             return
-        if place is not None:
-            self.uplink.appended(place.epoch, place.priority, place.seq)
-        if self.uplink.kept_above != keeper.kept_above:
-            self.uplink.kept_above = keeper.kept_above
+        if position is not None:
+            self.uplink.appended(position.epoch, position.priority, position.seq)
+        if self.uplink.kept_above != corrector.kept_above:
+            self.uplink.kept_above = corrector.kept_above
             self._renewal.follow()
-        if not keeper.problem:
+        if not corrector.problem:
             self._problems.clear("clock")
         else:
-            self._problems.note("clock", keeper.problem)
-        if keeper.over(now_s):
+            self._problems.note("clock", corrector.problem)
+        if corrector.over(now_s):
             self.clock_keeper = None
 
     # -- events ------------------------------------------------------------------------------------------------
@@ -302,7 +312,8 @@ class Sender:
             self._message_size.told(event.connection)
             self._problems.clear("size")
             self.status.connections += 1
-            self.status.connected_url, self.status.session_answered = event.connection.name, False
+            self.status.connected_url = event.connection.name
+            self.status.session_answered = False
             self._say(self.uplink.connected(now_s))
             self.reporting.at_s = now_s
         elif isinstance(event, SubscriptionAnswered):
@@ -313,33 +324,34 @@ class Sender:
             self._disconnected()
 
     def _disconnected(self) -> None:
-        self.status.connected_url, self.status.session_answered = "", False
+        self.status.connected_url = ""
+        self.status.session_answered = False
         self.uplink.disconnected()
 
     def _received(self, payload: bytes, now_s: float) -> None:
         try:
-            answer = acknowledgements.decode_acknowledgement(payload)
+            message = acknowledgements.decode_acknowledgement(payload)
         except DecodeError as error:
             self._problems.note("answers", f"a bridge's answer cannot be read: {error}")
             return
         self._problems.clear("answers")
         self.line.answered()
-        if answer.nonce == acknowledgements.INVITATION:
+        if message.nonce == acknowledgements.INVITATION:
             self._say(self.uplink.invited(now_s))
             return
         crash_point("agent.watermark.before")
-        moved = self.uplink.received(answer, now_s)
+        advanced = self.uplink.received(message, now_s)
         crash_point("agent.watermark.after")
-        if copy := self.uplink.copies.problem(now_s):
-            self._problems.note("copies", copy)
+        if clone_warning := self.uplink.copies.problem(now_s):
+            self._problems.note("copies", clone_warning)
         else:
             self._problems.clear("copies")
         if self.uplink.session_answered and not self.status.session_answered:
             self.status.session_answered = True
             self.line.in_session(now_s)
-        if moved:
+        if advanced:
             self.line.accepted()
-        for epoch, acknowledged in moved:
+        for epoch, acknowledged in advanced:
             self._trimming.acknowledged[epoch] = acknowledged
 
     # -- sending -----------------------------------------------------------------------------------------------
@@ -353,82 +365,89 @@ class Sender:
             crash_point("agent.hello.after")
 
     def _send(self, now_s: float) -> None:
-        room = TURN_BYTES
+        budget_bytes = TURN_BYTES
         self._more_to_send = False
         while self.line.has_room():
-            wanted = self.uplink.next_read()
-            if wanted is None:
+            request = self.uplink.next_read()
+            if request is None:
                 return
-            if room <= 0:
+            if budget_bytes <= 0:
                 self._more_to_send = True
                 return
-            held = self._read(wanted, room)
-            if not held or not self._send_held(held, now_s):
+            messages = self._read(request, budget_bytes)
+            if not messages or not self._send_held(messages, now_s):
                 return
-            room -= sum(len(each.message) for each in held)
+            budget_bytes -= sum(len(spooled.message) for spooled in messages)
 
-    def _read(self, wanted: Read, room: int) -> list[Held]:
-        """What is wanted and fits the window; the spool gives one message in any case, which may not fit."""
+    def _read(self, request: Read, budget_bytes: int) -> list[Held]:
+        """Return the requested messages that fit the window. The spool always returns one, even if it is too large."""
         try:
-            held = self.spool.read(
-                wanted.epoch, wanted.seq, min(wanted.bytes_max, room), min(wanted.count_max, _READ_MESSAGES_MAX)
+            messages = self.spool.read(
+                request.epoch,
+                request.seq,
+                min(request.bytes_max, budget_bytes),
+                min(request.count_max, _READ_MESSAGES_MAX),
             )
-            if held and self.line.connection is not None:
-                held = self._taken_by(self.line.connection, held)
+            if messages and self.line.connection is not None:
+                messages = self._taken_by(self.line.connection, messages)
             self._problems.clear("read")
         except RetryError as error:
             self._problems.note("read", str(error))
             return []
-        if held and len(held[0].message) > wanted.bytes_max and not wanted.alone:
+        if messages and len(messages[0].message) > request.bytes_max and not request.alone:
             return []
-        return held
+        return messages
 
-    def _taken_by(self, connection: Connection, held: list[Held]) -> list[Held]:
-        """Those at the beginning of `held` that the broker takes. A first one that is too large, accepted before that
-        was known, is cut when nobody can have it yet: the log would take the whole and the parts. Else its epoch has to
-        wait, and others go on."""
-        most = connection.payload_bytes_max(self._batch_topic)
-        if most is None:
-            return held
-        fit = list(itertools.takewhile(lambda each: len(each.message) <= most, held))
-        if fit:
-            return fit
-        first = held[0]
-        state = next(each for each in self.spool.epochs() if each.epoch == first.epoch)
+    def _taken_by(self, connection: Connection, messages: list[Held]) -> list[Held]:
+        """Return the leading messages that are small enough for the broker.
+
+        If the first one is too large, it was spooled before the limit was known. It is split if it was never sent;
+        otherwise the log could get both the original and the parts. If it cannot be split, its session is held back and
+        the others continue.
+        """
+        bytes_max = connection.payload_bytes_max(self._batch_topic)
+        if bytes_max is None:
+            return messages
+        fitting = list(itertools.takewhile(lambda item: len(item.message) <= bytes_max, messages))
+        if fitting:
+            return fitting
+        first = messages[0]
+        session = next(item for item in self.spool.epochs() if item.epoch == first.epoch)
         self._more_to_send = True
         if not self.uplink.may_be_sent(first.epoch, first.seq_first) and self.spool.unsent.cut(
-            state, first.seq_first, most
+            session, first.seq_first, bytes_max
         ):
-            self.uplink.appended(state.epoch, state.priority, state.last_seq)
+            self.uplink.appended(session.epoch, session.priority, session.last_seq)
             return []
-        if state.own:
-            self._renewal.end(state.epoch)
-        self.uplink.hold_back(state.epoch)
+        if session.own:
+            self._renewal.end(session.epoch)
+        self.uplink.hold_back(session.epoch)
         self._problems.note(
             "size",
-            f"{connection.name} takes messages of {most} bytes, and one of {len(first.message)} waits that cannot be "
-            "cut: it may have been sent before, or is one row; raise the broker's limit. New rows are sent",
+            f"{connection.name} accepts messages of up to {bytes_max} bytes, but a spooled one has "
+            f"{len(first.message)} and cannot be split, because it may have been sent before or is a single row; "
+            "raise the broker's limit. New rows are still sent",
         )
         return []
 
-    def _send_held(self, held: list[Held], now_s: float) -> bool:
-        for each in held:
+    def _send_held(self, messages: list[Held], now_s: float) -> bool:
+        for spooled in messages:
             crash_point("agent.send.before")
-            began_ns = tracing.begin() if each.rows else 0
-            if not self.line.publish(self._batch_topic, each.message):
+            started_ns = tracing.begin() if spooled.rows else 0
+            if not self.line.publish(self._batch_topic, spooled.message):
                 return False
             crash_point("agent.send.after")
-            tracing.record("agent", "send", began_ns, (self.spool.device, each.epoch, each.seq_last))
-            self.uplink.sent(each.epoch, each.seq_last, len(each.message), now_s)
-            self._count(each)
+            tracing.record("agent", "send", started_ns, (self.spool.device, spooled.epoch, spooled.seq_last))
+            self.uplink.sent(spooled.epoch, spooled.seq_last, len(spooled.message), now_s)
+            self._count(spooled)
         return True
 
-    def _count(self, held: Held) -> None:
+    def _count(self, spooled: Held) -> None:
         status = self.status
-        status.bytes_sent += len(held.message)
-        if held.seq_last <= self._sent_up_to.get(held.epoch, 0):
+        status.bytes_sent += len(spooled.message)
+        if spooled.seq_last <= self._sent_up_to.get(spooled.epoch, 0):
             status.messages_resent += 1
             return
-        self._sent_up_to[held.epoch] = held.seq_last
+        self._sent_up_to[spooled.epoch] = spooled.seq_last
         status.batches_sent += 1
-        status.rows_sent += held.rows
+        status.rows_sent += spooled.rows

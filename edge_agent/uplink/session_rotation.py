@@ -1,16 +1,15 @@
-"""Begins new epochs (numbered series of batches) in a running agent, when the present ones are no longer good.
+"""Start new producer sessions in a running agent when the active ones should no longer be used.
 
-An epoch's number tells when it was made. The dedup state takes an old one that it does not know, or not any more, for
-that of an old copy, and its rows become dead letters. So an epoch of this opening is left
+A session's epoch contains its creation time. Deduplication treats an old epoch that it does not know, or has forgotten,
+as coming from an old copy of the spool, and dead-letters its rows. An active session is ended in these cases:
 
-    misdated   when its number tells a time long before this process began: it was made before the clock was set. What
-               was never sent gets the new number too
-    idle       when it is drained and nothing came for EPOCH_IDLE_S: a copy of the spool may have closed it
-    held back  when the broker does not take its next message (`sender.py`)
-    undone     when the log has more of one than was ever sent: this process has lived before (see `copies.py`)
+    misdated    Its epoch is from long before this process started, because the clock was not yet set. If nothing of it
+    was ever sent, its batches are moved to a new epoch too.
+    idle        It is drained and has had no batch for EPOCH_IDLE_S. A copy of the spool may have closed it.
+    held back   The broker does not accept its next message (see `sender.py`).
+    rollback    The log has more of it than this process ever sent (see `clone_detection.py`).
 
-**Delivery**: batches keep their order; what may have been sent keeps its place.
-**Bounds**: a look at PRIORITIES epochs a turn.
+Guarantees: batches keep their order, and a batch that may have been sent keeps its epoch and seq.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ log = logging.getLogger("edgewater.agent")
 
 
 class Renewal:
-    """Of one opening of a spool."""
+    """Ends and renumbers the active sessions of an open spool."""
 
     def __init__(self, spool: Spool, uplink: Uplink, clock: Clock) -> None:
         self._spool = spool
@@ -41,19 +40,19 @@ class Renewal:
         self._clock = clock
         self._began_s = clock.monotonic_s()
         self._filled: dict[int, tuple[int, float]] = {}
-        """Per epoch the last seq, and since when it is that."""
+        """For each epoch, its last seq and the time at which that seq was first seen."""
 
     def turn(self, now_s: float) -> None:
-        """Leave the epochs that are not good any more."""
+        """End the sessions that are misdated, idle or affected by a rollback."""
         if self._uplink.kept_above != EPOCH_MAX:
-            return  # the clock is not set
-        began_s = self._clock.time_us() / 1e6 - (now_s - self._began_s)
-        misdated = [each.epoch for each in self._spool.own if is_misdated(each.epoch, began_s)]
+            return  # The clock is not set yet.
+        started_s = self._clock.time_us() / 1e6 - (now_s - self._began_s)
+        misdated = [session.epoch for session in self._spool.own if is_misdated(session.epoch, started_s)]
         if misdated:
             self._redate(misdated)
-        for each in self._spool.own:
-            if self._uplink.undone or self._is_idle(each, now_s):
-                self.end(each.epoch)
+        for session in self._spool.own:
+            if self._uplink.undone or self._is_idle(session, now_s):
+                self.end(session.epoch)
         self._uplink.undone = False
 
     def _is_idle(self, epoch: Epoch, now_s: float) -> bool:
@@ -72,22 +71,22 @@ class Renewal:
                 self._spool.unsent.renew(unsent, {})
                 self.follow()
         except RetryError as error:
-            log.warning("what waited for the clock keeps its epoch: %s", error)
+            log.warning("batches that waited for the clock could not be moved to a new epoch: %s", error)
         for epoch in self._uplink.epochs.intersection(epochs):
             self.end(epoch)
 
     def end(self, epoch: int) -> None:
-        """Let batches go into a new epoch from now on."""
+        """End a session, so that further batches start a new one."""
         self._spool.end(epoch)
         self._uplink.ended(epoch)
         self._filled.pop(epoch, None)
 
     def follow(self) -> None:
-        """Tell the uplink which epochs have new numbers; nothing of them was ever sent."""
-        held = {each.epoch: each for each in self._spool.epochs()}
-        for number in self._uplink.epochs - held.keys():
+        """Update the send window after sessions were renumbered. None of their batches has been sent."""
+        sessions = {session.epoch: session for session in self._spool.epochs()}
+        for number in self._uplink.epochs - sessions.keys():
             self._uplink.forget(number)
-        for number in held.keys() - self._uplink.epochs:
-            self._uplink.appended(number, held[number].priority, held[number].last_seq)
-            if not held[number].own:
+        for number in sessions.keys() - self._uplink.epochs:
+            self._uplink.appended(number, sessions[number].priority, sessions[number].last_seq)
+            if not sessions[number].own:
                 self._uplink.ended(number)

@@ -1,7 +1,7 @@
-"""Frees the spool of what the log has: trims acknowledged batches, then closes and forgets drained epochs.
+"""Delete acknowledged batches from the spool, then close and delete the sessions that are drained.
 
-Only acknowledgements count here, never a broker's PUBACK. A close record is sent once the acknowledged seq that drains
-its epoch is on the device's disk, and the epoch is forgotten after it.
+Only a bridge's acknowledgement counts, never a broker's PUBACK. A session's close record is sent once its final
+acknowledged seq is on the device's disk, and the session is deleted after that.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ __all__ = ["Trimming"]
 
 _INTERVAL_S = 0.25
 _COMMITS_A_TRIM = 6
-"""With `commit_interval_s`: what is durable lies on the disk a little longer, and costs half as many writes."""
+"""With `commit_interval_s`, trimming less often keeps acknowledged batches a little longer but halves the disk writes.
+"""
 
 log = logging.getLogger("edgewater.agent")
 
 
 class Trimming:
-    """Of one spool, for the sender's thread."""
+    """Trims one spool. Use it from the sender's thread."""
 
     def __init__(
         self, spool: Spool, uplink: Uplink, problems: Problems, commit_interval_s: float, *, closes: bool
@@ -39,23 +40,24 @@ class Trimming:
         self._closes = closes
         self._at_s = 0.0
         self._shrinks = False
-        """Whether the spool's file is larger than it need be, as after an outage."""
+        """Whether the spool's file is larger than necessary, as it is after an outage."""
         self._topic = topics.batch_topic(spool.device)
         self.acknowledged: dict[int, int] = {}
-        """Epoch -> seq up to which the spool is to be trimmed."""
+        """For each epoch, the seq up to which the spool still has to be trimmed."""
 
     @property
     def due_at_s(self) -> float | None:
-        """When to call `trim`; None while there is nothing to trim."""
+        """When to call `trim()`, or None if there is nothing to trim."""
         return self._at_s if self.acknowledged or self._shrinks else None
 
     def hurry(self) -> None:
-        """Trim without a pause from now on."""
-        self._interval_s, self._at_s = _INTERVAL_S, 0.0
+        """Trim now, and at the shortest interval from now on."""
+        self._interval_s = _INTERVAL_S
+        self._at_s = 0.0
 
     def trim(self, now_s: float) -> None:
-        """A slice of each epoch, when it is time."""
-        # At once only where a batch found no room.
+        """Delete one slice of each epoch, if a trim is due."""
+        # Trim ahead of schedule only if a batch is waiting for space.
         if self.due_at_s is None or (now_s < self._at_s and "append" not in self._problems):
             return
         self._at_s = now_s + self._interval_s
@@ -70,15 +72,18 @@ class Trimming:
         except RetryError as error:
             self._problems.note("trim", str(error))
 
-    def close_drained(self, line: BrokerLine) -> None:
-        """Say close for each earlier epoch that is drained, once, and forget it. Bridges take it as a hint."""
-        if not line.usable:
+    def close_drained(self, failover: BrokerLine) -> None:
+        """Publish a close record for each drained, inactive session and delete it.
+
+        Bridges treat the record as a hint.
+        """
+        if not failover.usable:
             return
         for epoch, last_seq in self._uplink.closable():
             if epoch in self.acknowledged:
                 continue
             close = wire.encode_close(device=self._spool.device, epoch=epoch, seq_last=last_seq)
-            if self._closes and last_seq and not line.publish(self._topic, close):
+            if self._closes and last_seq and not failover.publish(self._topic, close):
                 return
             crash_point("agent.close")
             try:

@@ -1,8 +1,9 @@
-"""Batches of functions on their way into the spool: those that come together share a commit.
+"""Write the functions' batches to the spool with group commit: batches that arrive together share a transaction.
 
-A function is answered for its batch after the commit, and goes on meanwhile. With `commit_interval_s` a commit waits
-for that time since the last one, unless a function has MANY batches of a stream waiting and would soon stand still.
-What a full spool has no room for waits for the next try."""
+A batch is acknowledged to its function after the commit, and the function keeps running in the meantime. Commits are at
+least `commit_interval_s` apart, unless a function has EARLY_COMMIT_BATCHES batches of one stream pending and would soon
+block. Batches that do not fit into a full spool are retried.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +24,13 @@ from .send_window import Uplink
 __all__ = ["Answer", "Intake", "Submitted"]
 
 MANY = UNANSWERED_MAX - 2
-"""More than a function flushes in a second by default, and few enough for it to work on while they are synced."""
+"""More than a function flushes per second by default, but few enough that it can keep working during the sync."""
 _RETRY_S = 0.25
 
 
 @dataclass(frozen=True, slots=True)
 class Submitted:
-    """A batch on its way into the spool; `token` comes back with the answer."""
+    """A batch that is waiting to be spooled. `token` is passed back with its acknowledgement."""
 
     token: Any
     batch: NewBatch
@@ -37,11 +38,13 @@ class Submitted:
 
 
 Answer: TypeAlias = Callable[[Any, str], None]
-"""(token, why it was refused for good or nothing); called in the sender's thread."""
+"""Receives a batch's token and the reason for a permanent rejection, or an empty string. It runs in the sender's
+thread.
+"""
 
 
 class Intake:
-    """Of one spool, for the sender's thread."""
+    """Appends batches to one spool. Use it from the sender's thread."""
 
     def __init__(
         self, spool: Spool, uplink: Uplink, problems: Problems, answer: Answer, commit_interval_s: float
@@ -53,49 +56,52 @@ class Intake:
         self.commit_interval_s = commit_interval_s
         self.waiting: list[Submitted] = []
         self.settled = 0
-        """Batches answered for."""
+        """The number of batches that have been accepted or permanently rejected."""
         self._retry_at_s = 0.0
         self._commit_at_s = 0.0
 
     @property
     def due_at_s(self) -> float | None:
-        """When to call `turn`; None while nothing waits."""
+        """When to call `write_if_due()`, or None if nothing is pending."""
         return max(self._retry_at_s, self._commit_at_s) if self.waiting else None
 
     def hurry(self) -> None:
-        """Commit at once from now on."""
+        """Commit without delay from now on."""
         self.commit_interval_s = self._commit_at_s = 0.0
 
-    def turn(self, keeper: ClockKeeper | None, now_s: float) -> None:
-        """Append what waits, when it is time. `keeper`: while the clock is not set."""
+    def turn(self, clock_corrector: ClockKeeper | None, now_s: float) -> None:
+        """Append the pending batches if a commit is due.
+
+        `clock_corrector` is given while the clock needs correcting.
+        """
         if self.waiting and now_s >= self._retry_at_s and (now_s >= self._commit_at_s or self._holds_up_a_function()):
-            self._append(keeper, now_s)
+            self._append(clock_corrector, now_s)
 
     def _holds_up_a_function(self) -> bool:
-        whose = Counter((submitted.batch.function, submitted.batch.stream) for submitted in self.waiting)
-        return max(whose.values()) >= MANY
+        pending_by_stream = Counter((submitted.batch.function, submitted.batch.stream) for submitted in self.waiting)
+        return max(pending_by_stream.values()) >= MANY
 
-    def _append(self, keeper: ClockKeeper | None, now_s: float) -> None:
+    def _append(self, clock_corrector: ClockKeeper | None, now_s: float) -> None:
         batches, self.waiting = self.waiting, []
         self._commit_at_s = now_s + self.commit_interval_s
         self._spool.protect(self._uplink.positions)
-        new = [submitted.batch for submitted in batches]
+        new_batches = [submitted.batch for submitted in batches]
         try:
-            if keeper is not None:
-                new = [keeper.stamped(batch) for batch in new]
-            answers = self._spool.append(new)
+            if clock_corrector is not None:
+                new_batches = [clock_corrector.stamped(batch) for batch in new_batches]
+            results = self._spool.append(new_batches)
         except RetryError as error:
             self._again(batches, error, now_s)
             return
-        for submitted, answer in zip(batches, answers, strict=True):
-            if isinstance(answer, RetryError):
-                self._again([submitted], answer, now_s)
-            elif isinstance(answer, EdgewaterError):
-                self._settle(submitted, str(answer))
+        for submitted, result in zip(batches, results, strict=True):
+            if isinstance(result, RetryError):
+                self._again([submitted], result, now_s)
+            elif isinstance(result, EdgewaterError):
+                self._settle(submitted, str(result))
             else:
-                self._uplink.appended(answer.epoch, answer.priority, answer.seq)
-                place = self._spool.device, answer.epoch, answer.seq
-                tracing.record("agent", "accept", submitted.began_ns, place, function=submitted.batch.function)
+                self._uplink.appended(result.epoch, result.priority, result.seq)
+                position = self._spool.device, result.epoch, result.seq
+                tracing.record("agent", "accept", submitted.began_ns, position, function=submitted.batch.function)
                 self._settle(submitted, "")
         if not self.waiting:
             self._problems.clear("append")

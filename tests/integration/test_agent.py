@@ -193,7 +193,7 @@ def test_without_a_bridge_the_batches_wait(tmp_path: Path, embedded_mqtt: Any) -
     with agent:
         agent.until_accepted(50)
         assert agent.terminate() == 3
-    assert "batches wait in the spool" in agent.tail()
+    assert "left in the spool" in agent.tail()
     with Acknowledger(embedded_mqtt.port) as responder:
         with agent:
             agent.until_accepted(20)

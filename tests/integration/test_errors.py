@@ -267,7 +267,7 @@ class TestBroker:
             said = agent.tail()
         assert said.count(words) == 1
         assert "rows wait in the spool" in said
-        assert "batches wait in the spool s for the next start" in said
+        assert "left in the spool s for the next start" in said
         assert "secret" not in said
         assert "Traceback" not in said
 

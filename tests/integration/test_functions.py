@@ -218,7 +218,7 @@ def test_circles_over_files_are_refused(tmp_path: Path, broker: Any, responder: 
     with agent(tmp_path, broker.port, one, two) as product:
         until(lambda: sorted(state["state"] for state in states(product).values()) == ["running", "stopped"])
         stopped = next(state for state in states(product).values() if state["state"] == "stopped")
-        assert "circle" in stopped["last_error"]
+        assert "cycle" in stopped["last_error"]
         assert product.terminate() == 0
 
 
@@ -240,7 +240,7 @@ def test_reports_say_what_troubles_the_device(tmp_path: Path, broker: Any, respo
         ("import edge_agent\nimport nothing_like_it\n", "functions_0.py:2: ModuleNotFoundError"),
         ("x = 1\n", "@every(10)"),
         ("from edge_agent import every\n@every(0)\ndef f(): pass\n", "functions_0.py:2"),
-        ("from edge_agent import on_topic\n@on_topic('a/#/b')\ndef f(m): pass\n", "'#' stands alone"),
+        ("from edge_agent import on_topic\n@on_topic('a/#/b')\ndef f(m): pass\n", "'#' must be the whole last level"),
         ("import os\nos._exit(3)\n", "ended with status 3"),
         ("raise SystemExit('bye')\n", "SystemExit: bye"),
     ],

@@ -53,7 +53,13 @@ SABOTAGES = (
     # The device
     Sabotage(
         "the device trims on acknowledgements, not on PUBACK",
-        (Edit(f"{SENDER}_send_held", "self._count(each)", "self._trimming.acknowledged[each.epoch] = each.seq_last"),),
+        (
+            Edit(
+                f"{SENDER}_send_held",
+                "self._count(spooled)",
+                "self._trimming.acknowledged[spooled.epoch] = spooled.seq_last",
+            ),
+        ),
     ),
     Sabotage(
         "a reopened spool uses no seq of an earlier opening again",
@@ -71,8 +77,8 @@ SABOTAGES = (
         (
             Edit(
                 "edge_agent.uplink.spool_writer:Intake._append",
-                "answers = self._spool.append(",
-                '[self._answer(each.token, "") for each in batches]\n        answers = self._spool.append(',
+                "results = self._spool.append(",
+                '[self._answer(each.token, "") for each in batches]\n        results = self._spool.append(',
             ),
         ),
         focus=("kill_device",),

@@ -66,4 +66,4 @@ def test_a_system_that_does_not_listen_hinders_nobody(tmp_path: Path, caplog: py
     notifier.ready()
     notifier.stopping()
     notifier.close()
-    assert [record.getMessage().partition(" told ")[2][:8] for record in caplog.records] == ["READY=1:"]
+    assert [record.getMessage().partition(" of ")[2][:8] for record in caplog.records] == ["READY=1:"]

@@ -57,7 +57,7 @@ class TestTime:
     @pytest.mark.parametrize("seconds", [-1, float("nan")])
     def test_time_does_not_go_back(self, make: Make, seconds: float) -> None:
         """Nor anywhere that is no number."""
-        with pytest.raises(RejectError, match="go back"):
+        with pytest.raises(RejectError, match="must not be negative"):
             make("@every(1)\ndef a(): return 1\n").advance(seconds)
 
     def test_state_is_new_in_each_kit(self, make: Make) -> None:
@@ -148,7 +148,7 @@ class TestErrors:
     def test_what_the_agent_would_refuse(self, make: Make, tmp_path: Path) -> None:
         """Circles over files, two functions of one name, no file, a file that is none."""
         a_to_b = '@on_stream("a", stream="b")\ndef f(rows): pass\n'
-        with pytest.raises(RejectError, match="circle"):
+        with pytest.raises(RejectError, match="cycle"):
             make(a_to_b, '@on_stream("b", stream="a")\ndef g(rows): pass\n')
         with pytest.raises(RejectError, match="rename one"):
             make(a_to_b, a_to_b)

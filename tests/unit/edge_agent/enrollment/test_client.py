@@ -116,7 +116,7 @@ def test_too_late(place: TestedAuthority, tmp_path: Path) -> None:
     identity = tmp_path / "identity"
     enroll(place.token("pump-7").text(), identity)
     place.now_s += LIFE_S
-    with pytest.raises(StopError, match=r"good until 2027-04-15 .* `edgewater enroll pump-7` .* agent enroll TOKEN"):
+    with pytest.raises(StopError, match=r"expired on 2027-04-15 .* `edgewater enroll pump-7` .* agent enroll TOKEN"):
         renew(identity)
     enroll(place.token("pump-7").text(), identity)
     assert renew(identity).until_s == place.now_s + LIFE_S

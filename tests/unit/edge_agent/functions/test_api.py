@@ -170,7 +170,7 @@ class TestReturned:
             found += collector.add(bulk, TS)
         assert {row[0] for batch in found for row in rows(batch)} == {TS}
         (told,) = collector.notes.take()
-        assert f"times in {unit} since 1970" in told
+        assert f"timestamps are interpreted as {unit} since 1970" in told
         assert "2023-11-14 22:13:20 UTC" in told
 
     @pytest.mark.parametrize("per_s", [1, 1000, 10**6, 10**9])

@@ -134,14 +134,14 @@ class TestValues:
             (object(), "is an object"),
             (1j, "is a complex"),
             (np.complex128(1), "is a complex128"),
-            (np.datetime64("2025-01-01"), "gives no float"),
-            (pd.NaT, "is no time; send None"),
+            (np.datetime64("2025-01-01"), "cannot be converted to float"),
+            (pd.NaT, "is not a valid time; send None"),
             (pd.Timestamp("2025-01-01"), "has no time zone"),
             (date(2025, 1, 1), "is a date; send a datetime with a time zone"),
-            (datetime(2025, 1, 1), "has no time zone; say which one"),  # noqa: DTZ001 - naive on purpose
+            (datetime(2025, 1, 1), "has no time zone; specify one"),  # noqa: DTZ001 - naive on purpose
             ("\ud800", "lone surrogate"),
-            (np.array([1, 2]), "gives no float"),
-            (Decimal("sNaN"), "gives no float"),
+            (np.array([1, 2]), "cannot be converted to float"),
+            (Decimal("sNaN"), "cannot be converted to float"),
         ],
     )
     def test_a_value_that_no_column_holds(self, value: Any, says: str) -> None:
@@ -211,7 +211,7 @@ class TestRows:
     )
     def test_reserved_names(self, name: str) -> None:
         """Where a row comes from is not the function's to say."""
-        assert "is taken" in left_out({name: 1})
+        assert "is reserved" in left_out({name: 1})
 
     @pytest.mark.parametrize("name", ["", 5, None, "x" * 129, "\ud800", "a\0b", "TS"])
     def test_names_that_no_column_can_have(self, name: Any) -> None:
@@ -245,7 +245,7 @@ class TestTypes:
         if second is None:
             assert len(rows({"a": first}, {"a": second})) == 2
         else:
-            assert "one type a column" in left_out({"a": first}, {"a": second})
+            assert "one type per column" in left_out({"a": first}, {"a": second})
 
     def test_annotations_decide(self) -> None:
         """An int in a float field travels as float64; text in it is an error that says so."""

@@ -71,12 +71,12 @@ class TestPorts:
             ports = HttpPorts(HttpSettings("127.0.0.1", 0), [])
             ports.open("app", "app.py")
             ports.close()
-            assert "asks nobody" not in caplog.text
+            assert "has no authentication" not in caplog.text
             assert "serves app" in caplog.text
             ports = HttpPorts(HttpSettings("0.0.0.0", 0), [])
             ports.open("app", "app.py")
             ports.close()
-        assert "asks nobody" in caplog.text
+        assert "has no authentication" in caplog.text
 
     @pytest.mark.parametrize(
         ("text", "may"),

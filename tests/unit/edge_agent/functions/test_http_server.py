@@ -204,7 +204,7 @@ class TestLimits:
         with served(echo) as (_, port):
             answer = call(port, "GET", "/", X_Long="x" * http_server.HEAD_BYTES_MAX)
             assert answer.status == 431
-            assert "head exceeds" in answer.json["error"]
+            assert "headers exceed" in answer.json["error"]
 
     @pytest.mark.slow
     def test_slow_callers_are_cut_off(self, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -344,7 +344,7 @@ class TestMessages:
         device.open("load")
         device.wait_until_running()
         assert (device.supervisor.losses.messages, device.filters[-1]) == (3, ())
-        assert "3 messages for function echo are lost" in caplog.text
+        assert "lost 3 messages for function echo" in caplog.text
 
     def test_changed_topic_delivers_only_messages_that_still_match(self, device: Device) -> None:
         device.start(listener(topic="in/+"), flush_interval_s=0.01)

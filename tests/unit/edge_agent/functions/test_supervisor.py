@@ -230,7 +230,7 @@ class TestRunner:
 
         found, channel = runner(failing, answering(0.5))
         found.run()
-        assert "BrokenError, which cannot" in channel.of(frames.Failed)[0].text
+        assert "BrokenError (its message cannot" in channel.of(frames.Failed)[0].text
 
     def test_many_exceptions_are_told_once_a_second(self) -> None:
         """A function that fails a hundred times a second fills neither socket nor log; its number is reported."""
@@ -457,7 +457,7 @@ class TestSupervisor:
         finally:
             found.close()
         found.tell_lost()
-        assert "rows of function flood were not accepted and are lost" in caplog.text
+        assert "rows of function flood that the spool had not accepted" in caplog.text
         assert found.functions[0].submitted_rows == 80
 
 
@@ -568,7 +568,7 @@ class TestProtocolBreach:
             function = FunctionProcess(Source("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
             function.start(0.0)
             theirs.sendall(frames.encode(frames.Taken()))
-            with pytest.raises(DecodeError, match="not given"):
+            with pytest.raises(DecodeError, match="never sent"):
                 function.receive()
 
     @pytest.mark.parametrize(

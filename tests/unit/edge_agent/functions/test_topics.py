@@ -32,8 +32,9 @@ class TestFilters:
         ("text", "says"),
         [
             ("", "not empty"), (None, "not empty"), (5, "not empty"), (b"a", "not empty"),
-            ("a/#/b", "'#' stands alone and last"), ("a#", "'#' stands alone"), ("#/a", "'#' stands alone"),
-            ("a+/b", "'\\+' stands for one whole level"), ("a\0b", "NUL"), ("\ud800", "surrogate"),
+            ("a/#/b", "'#' must be the whole last level"), ("a#", "'#' must be the whole last level"),
+            ("#/a", "'#' must be the whole last level"),
+            ("a+/b", "'\\+' must be a whole level"), ("a\0b", "NUL"), ("\ud800", "surrogate"),
             ("x" * 1025, "1025 exceeds its limit of 1024"), ("edgewater/#", "below edgewater/"),
             ("edgewater/batch/1/d", "below edgewater/"), ("#", "every message at the broker"),
             ("+/#", "every message"), ("+/+/+/+", "every message"), ("$share/g/a", "shared"),
@@ -85,8 +86,8 @@ class TestDecorators:
             (every(1), lambda message: None, "calls it with 0; write def"),
             (on_topic("a"), lambda: None, r"write def <lambda>\(message\)"),
             (on_stream("a"), lambda rows, more: None, r"write def <lambda>\(rows\)"),
-            (every(1), int, "is no function"),
-            (every(1), 5, "is no function"),
+            (every(1), int, "is not a function"),
+            (every(1), 5, "is not a function"),
             (on_topic("b"), every(1)(lambda *_: None), "two triggers"),
         ],
     )
@@ -104,7 +105,7 @@ class TestDecorators:
         """It would go round for ever; the error says what to write, also where the stream was left out."""
         with pytest.raises(RejectError, match='stream="derived"'):
             on_stream("readings")
-        with pytest.raises(RejectError, match="for ever"):
+        with pytest.raises(RejectError, match="forever"):
             on_stream("a", stream="a")
 
     @pytest.mark.parametrize("wrong", [5, None, "", "a b", "Readings"])

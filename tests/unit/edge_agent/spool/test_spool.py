@@ -449,7 +449,7 @@ class TestDamage:
         accepted(spool, batch(1.0))
         spool.close()
         damage(tmp_path, "UPDATE epochs SET watermark = 'x'")
-        with pytest.raises(StopError, match="an epoch is no number"):
+        with pytest.raises(StopError, match="an epoch is not a number"):
             open_spool(tmp_path)
 
     def test_a_damaged_skip_record_still_skips(self, tmp_path: Path) -> None:
@@ -514,14 +514,14 @@ class TestFile:
         open_spool(tmp_path).close()
         damage(tmp_path, f"PRAGMA user_version = {VERSION + 1}")
         before = (tmp_path / FILE_NAME).read_bytes()
-        with pytest.raises(StopError, match=f"version {VERSION + 1}, this program knows {VERSION}"):
+        with pytest.raises(StopError, match=f"version {VERSION + 1}, but this agent supports {VERSION}"):
             open_spool(tmp_path)
         assert (tmp_path / FILE_NAME).read_bytes() == before
 
     def test_a_file_that_is_no_database(self, tmp_path: Path) -> None:
         """Any other file in the spool's place is refused by its first bytes, and the folder stays usable."""
         (tmp_path / FILE_NAME).write_bytes(b"not a database, but long enough to look at")
-        with pytest.raises(StopError, match="no SQLite file"):
+        with pytest.raises(StopError, match="not an SQLite file"):
             open_spool(tmp_path)
         (tmp_path / FILE_NAME).unlink()
         open_spool(tmp_path).close()

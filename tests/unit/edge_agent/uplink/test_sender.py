@@ -183,7 +183,7 @@ class TestSender:
         bench.sender.turn([])
         bench.sender.turn([Disconnected(bench.connections[-1], "unknown ca")])
         assert old.open
-        assert "does not take the new certificate: unknown ca" in bench.sender.status.last_error
+        assert "rejects the new certificate: unknown ca" in bench.sender.status.last_error
         bench.sender.turn([])
         assert len(bench.connections) == 2
         bench.clock.advance(31)
@@ -452,7 +452,7 @@ class TestSmallBrokers:
         bench.sender.turn([Submitted(1, batch(rows=10))])
         bench.sender.turn([])
         assert self.sent(bench) == [(1, 10)]
-        assert "takes messages of 70000 bytes, and one of" in bench.sender.status.last_error
+        assert "accepts messages of up to 70000 bytes, but a spooled one has" in bench.sender.status.last_error
         bench.sender.turn([Disconnected(connection, "gone")])
         bench.clock.advance(60)
         bench.published.clear()
@@ -502,9 +502,9 @@ class TestSettings:
         urls = "mqtts://a,mqtts://b"
         assert device_of(AgentSettings(identity=folder, mqtt=urls)) == "pump-7"
         checked(AgentSettings(identity=folder, mqtt=urls, device="pump-7"))
-        with pytest.raises(SettingsError, match="is that of 'pump-7'; leave device empty"):
+        with pytest.raises(SettingsError, match="is for 'pump-7'; leave device empty"):
             checked(AgentSettings(identity=folder, mqtt=urls, device="pump-8"))
-        with pytest.raises(SettingsError, match="with the setting identity use mqtts://"):
+        with pytest.raises(SettingsError, match="use mqtts:// when identity is set"):
             checked(AgentSettings(identity=folder, mqtt="mqtts://a,mqtt://b"))
         with pytest.raises(SettingsError, match=r"certificate\.pem No such file.* `edgewater agent enroll`"):
             checked(AgentSettings(identity=str(tmp_path / "none"), mqtt=urls))
