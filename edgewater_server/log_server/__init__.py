@@ -1,7 +1,8 @@
-"""The embedded log: one process that speaks the Kafka protocol and keeps record batches in segment files.
+"""The embedded log: a single-node server that speaks the Kafka protocol and stores record batches in segment files.
 
-Run it with `edgewater log run`; what it does and does not promise is in docs/internals/log.md.
+Run it with `edgewater log run`. docs/internals/log.md describes it in full.
 
-**Delivery**: acks=all is answered after fdatasync, readers see synced records only; one node, no replication, no
-transactions.
+Guarantees: a produce request with acks=all is acknowledged after fdatasync. Consumers see only synced records.
+
+Limits: there is no replication, and transactions are not supported.
 """

@@ -1,8 +1,9 @@
-"""A copy of the embedded log's folder while the log runs: what a start after a loss of power would find there.
+"""Copy the embedded log's directory while the server is running.
 
-Segments only grow, go from the front, or are replaced by a compacted one; a start takes what is whole.
+The copy is equivalent to what a power loss would leave. That is enough, because segments only grow, are deleted from
+the front or are replaced by a compacted segment, and recovery keeps every complete batch.
 
-**Bounds**: a partition whose files go while they are copied is copied again, TRIES times.
+Limits: if a segment is deleted during the copy, its partition is copied again, up to MAX_ATTEMPTS times in total.
 """
 
 from __future__ import annotations
@@ -25,27 +26,30 @@ _SEGMENT = re.compile(r"(\d{20})(?:\.\d+)?\.log")
 
 
 def copy_log(source: Path, target: Path) -> dict[int, int]:
-    """Copy the log in `source` to `target`, which is made: partition of the batches -> its first offset there."""
+    """Copy the log from `source` into the new directory `target`.
+
+    Return the first offset in the copy for each partition of the batches topic.
+    """
     target.mkdir()
-    starts = {}
+    start_offsets = {}
     for folder in sorted(path for path in source.iterdir() if path.is_dir()):
-        first = _copy_partition(folder, target / folder.name)
+        first_offset = _copy_partition(folder, target / folder.name)
         topic, _, partition = folder.name.rpartition("-")
         if topic == LOG_BATCHES:
-            starts[int(partition)] = first
-    # After the segments: what it says of producers and starts is never older than they are.
+            start_offsets[int(partition)] = first_offset
+    # Copy the databases last, so that their producer ids and log start offsets are never older than the segments.
     for name in DATABASES:
         copy_database(source / name, target / name)
     with closing(sqlite3.connect(target / "catalog.sqlite")) as catalog:
         for partition, start in catalog.execute(
             "SELECT partition, offset FROM log_starts WHERE topic = ?", (LOG_BATCHES,)
         ):
-            starts[partition] = max(start, starts.get(partition, 0))
-    return starts
+            start_offsets[partition] = max(start, start_offsets.get(partition, 0))
+    return start_offsets
 
 
 def _copy_partition(source: Path, target: Path) -> int:
-    """Its first offset."""
+    """Copy the segment files of one partition, and return its first offset."""
     for _ in range(TRIES):
         target.mkdir()
         try:
@@ -58,4 +62,4 @@ def _copy_partition(source: Path, target: Path) -> int:
                 return 0  # the topic was deleted
         else:
             return int(names[0][:20]) if names else 0
-    raise RetryError(f"the files of {source} go faster than they can be copied; try again")
+    raise RetryError(f"the files of {source} are deleted faster than they can be copied; try again")

@@ -1,12 +1,13 @@
-"""The records inside a batch: their keys, which of them stay, and the batch that is left of it. Pure.
+"""Parse the records inside a Kafka record batch, and filter them for compaction. This module does no I/O.
 
-Source: "Record" and "Record Batch" of the Apache Kafka documentation (https://kafka.apache.org/documentation/#record),
-and KIP-534 for the delete horizon: the time from which a batch's tombstones may go. It stands in the place of the base
-timestamp, marked by bit 6 of the attributes; the records' timestamps are relative to it, so clients need not know.
+The format is described under "Record" and "Record Batch" in https://kafka.apache.org/documentation/#record. KIP-534
+adds the delete horizon: the time from which a batch's tombstones may be removed. It replaces the base timestamp and is
+flagged by bit 6 of the attributes. Record timestamps are relative to it, so clients need not know about it.
 
-**Delivery**: a batch that is rewritten keeps its offsets, its producer's numbers, and every byte of the records that
-stay but for their timestamps, which are encoded anew where the base changed. **Bounds**: a batch unpacks to at most
-RECORDS_BYTES_MAX; a larger one is a DecodeError.
+Guarantees: a rewritten batch keeps its offsets, producer id, epoch and sequence numbers. Retained records are
+unchanged, except that their timestamps are encoded again if the base timestamp changed.
+
+Limits: a batch that decompresses to more than RECORDS_BYTES_MAX raises DecodeError.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _CRC_FROM = 21
 
 
 class Record(NamedTuple):
-    """One record: where it is in the payload, and what compaction needs of it."""
+    """The position of a record in the uncompressed payload, and the fields that compaction needs."""
 
     start: int
     end: int
@@ -50,21 +51,21 @@ def _varint(data: bytes, position: int) -> tuple[int, int]:
             return (value >> 1) ^ -(value & 1), position
         shift += 7
         if shift > 63:
-            raise DecodeError("a number in a record does not end")
+            raise DecodeError("a varint in a record is too long")
 
 
 def _zigzag(value: int) -> bytes:
     number = (value << 1) ^ (value >> 63)
-    out = bytearray()
+    encoded = bytearray()
     while number > 0x7F:
-        out.append((number & 0x7F) | 0x80)
+        encoded.append((number & 0x7F) | 0x80)
         number >>= 7
-    out.append(number)
-    return bytes(out)
+    encoded.append(number)
+    return bytes(encoded)
 
 
 def records_of(count: int, payload: bytes) -> Iterator[Record]:
-    """The `count` records of an uncompressed payload; DecodeError where it is anything else."""
+    """Yield the `count` records of an uncompressed payload. Raise DecodeError if the payload is malformed."""
     position = 0
     try:
         for _ in range(count):
@@ -73,29 +74,28 @@ def records_of(count: int, payload: bytes) -> Iterator[Record]:
             if length <= 0 or end > len(payload):
                 raise DecodeError(f"a record of {length} bytes where {len(payload) - body} are left")
             timestamp_delta, after_timestamp = _varint(payload, body + 1)
-            offset_delta, at = _varint(payload, after_timestamp)
-            key_length, at = _varint(payload, at)
-            key = payload[at : at + key_length] if key_length >= 0 else None
-            value_length, at = _varint(payload, at + max(0, key_length))
-            if at + max(0, value_length) > end or (key is not None and len(key) < key_length):
+            offset_delta, cursor = _varint(payload, after_timestamp)
+            key_length, cursor = _varint(payload, cursor)
+            key = payload[cursor : cursor + key_length] if key_length >= 0 else None
+            value_length, cursor = _varint(payload, cursor + max(0, key_length))
+            if cursor + max(0, value_length) > end or (key is not None and len(key) < key_length):
                 raise DecodeError("a record's key or value is longer than the record")
             yield Record(position, end, offset_delta, timestamp_delta, after_timestamp, key, value_length < 0)
             position = end
     except IndexError:
-        raise DecodeError("the records end within a number") from None
+        raise DecodeError("the records end in the middle of a varint") from None
     if position != len(payload):
         raise DecodeError(f"{len(payload) - position} bytes follow the last record")
 
 
 def payload_of(header: Header, batch: bytes) -> bytes:
-    """The batch's records, unpacked."""
     return unpack(header.compression, batch[HEADER_BYTES : header.size], RECORDS_BYTES_MAX)
 
 
 def check_keys(header: Header, batch: bytes) -> int:
-    """How many of the batch's records have no key; DecodeError when it cannot be read.
+    """Return the number of records that have no key. Raise DecodeError if the batch cannot be parsed.
 
-    Where the codec is not installed nobody can tell: such a batch counts as having all its keys.
+    Return 0 if the compression codec is not installed, because the keys cannot be inspected.
     """
     try:
         payload = payload_of(header, batch)
@@ -105,7 +105,7 @@ def check_keys(header: Header, batch: bytes) -> int:
 
 
 class Kept(NamedTuple):
-    """What is left of a batch: its bytes, how many records stayed, and the delete horizon (0: it has no tombstone)."""
+    """A batch after filtering: its bytes, its record count and its delete horizon (0 if it has no tombstones)."""
 
     batch: bytes
     records: int
@@ -120,63 +120,63 @@ def filter_batch(
     horizon_ms: int,
     now_ms: int,
 ) -> Kept:
-    """The batch with the records for which `keep(offset, key)` holds, and those without a key.
+    """Keep the records for which `keep(offset, key)` is true, and all records without a key.
 
-    A batch that keeps a tombstone and has no delete horizon yet gets `horizon_ms` (0: none is given); one whose horizon
-    is not after `now_ms` loses its tombstones (0: never).
+    A batch that keeps a tombstone and has no delete horizon gets `horizon_ms` as its horizon; pass 0 to set none. A
+    batch whose horizon is at or before `now_ms` loses its tombstones; pass 0 to keep them all.
     """
     payload = payload_of(header, batch)
-    marked = header.attributes & DELETE_HORIZON
-    expired = bool(marked) and now_ms > 0 and header.base_timestamp <= now_ms
-    kept: list[Record] = []
+    has_horizon = header.attributes & DELETE_HORIZON
+    expired = bool(has_horizon) and now_ms > 0 and header.base_timestamp <= now_ms
+    retained: list[Record] = []
     for record in records_of(header.records, payload):
         if record.key is not None and not keep(header.base_offset + record.offset_delta, record.key):
             continue
         if record.tombstone and record.key is not None and expired:
             continue
-        kept.append(record)
-    tombstones = any(record.tombstone for record in kept)
-    new_horizon = horizon_ms if tombstones and not marked else 0
-    horizon = (header.base_timestamp if marked else new_horizon) if tombstones else 0
-    if len(kept) == header.records and not new_horizon:
+        retained.append(record)
+    has_tombstones = any(record.tombstone for record in retained)
+    new_horizon = horizon_ms if has_tombstones and not has_horizon else 0
+    horizon = (header.base_timestamp if has_horizon else new_horizon) if has_tombstones else 0
+    if len(retained) == header.records and not new_horizon:
         return Kept(batch, header.records, horizon)
-    if not kept:
+    if not retained:
         return Kept(b"", 0, 0)
-    return Kept(_rewritten(header, payload, kept, new_horizon), len(kept), horizon)
+    return Kept(_rewritten(header, payload, retained, new_horizon), len(retained), horizon)
 
 
-def _rewritten(header: Header, payload: bytes, kept: list[Record], new_horizon_ms: int) -> bytes:
-    """The batch of these records, compressed as before."""
-    changed = header._replace(records=len(kept))
+def _rewritten(header: Header, payload: bytes, retained: list[Record], new_horizon_ms: int) -> bytes:
+    """Build a batch from the `retained` records, with the original compression."""
+    new_header = header._replace(records=len(retained))
     if not header.log_append_time:
-        latest = header.base_timestamp + max(record.timestamp_delta for record in kept)
-        changed = changed._replace(max_timestamp=latest)
+        latest = header.base_timestamp + max(record.timestamp_delta for record in retained)
+        new_header = new_header._replace(max_timestamp=latest)
     if new_horizon_ms:
         shift = header.base_timestamp - new_horizon_ms
-        parts = [_moved(payload, record, shift) for record in kept]
-        changed = changed._replace(base_timestamp=new_horizon_ms, attributes=header.attributes | DELETE_HORIZON)
+        parts = [_moved(payload, record, shift) for record in retained]
+        new_header = new_header._replace(base_timestamp=new_horizon_ms, attributes=header.attributes | DELETE_HORIZON)
     else:
-        parts = [payload[record.start : record.end] for record in kept]
-    return _sealed(changed, pack(header.compression, b"".join(parts)))
+        parts = [payload[record.start : record.end] for record in retained]
+    return _sealed(new_header, pack(header.compression, b"".join(parts)))
 
 
 def _moved(payload: bytes, record: Record, shift: int) -> bytes:
-    """The record with its timestamp relative to another base."""
+    """Return the encoded record with `shift` added to its timestamp delta."""
     _, body = _varint(payload, record.start)
-    new = payload[body : body + 1] + _zigzag(record.timestamp_delta + shift)
-    new += payload[record.after_timestamp : record.end]
-    return _zigzag(len(new)) + new
+    new_body = payload[body : body + 1] + _zigzag(record.timestamp_delta + shift)
+    new_body += payload[record.after_timestamp : record.end]
+    return _zigzag(len(new_body)) + new_body
 
 
 def empty_batch(header: Header) -> bytes:
-    """The batch without its records: it keeps the offsets and the producer's numbers."""
-    bare = header.attributes & ~(_COMPRESSION | DELETE_HORIZON)
+    """Return a batch without records that keeps the offsets, producer id, epoch and sequence numbers of `header`."""
+    attributes = header.attributes & ~(_COMPRESSION | DELETE_HORIZON)
     base = header.max_timestamp if header.attributes & DELETE_HORIZON else header.base_timestamp
-    return _sealed(header._replace(records=0, attributes=bare, base_timestamp=base), b"")
+    return _sealed(header._replace(records=0, attributes=attributes, base_timestamp=base), b"")
 
 
 def _sealed(header: Header, records: bytes) -> bytes:
-    """Header and records with the length and checksum that fit them."""
+    """Join the header and the records, updating the header's length and checksum."""
     length = HEADER_BYTES + len(records) - (header.size - header.length)
     header = header._replace(length=length)
     covered = pack_header(header)[_CRC_FROM:] + records

@@ -1,12 +1,13 @@
-"""Record batches of the Kafka protocol, format version 2: the 61-byte header, and as little else as possible.
+"""Parse, validate and update the 61-byte header of a Kafka record batch (format version 2).
 
-Records stay opaque. On append only the base offset and the leader epoch change, which the checksum does not cover;
-for topics with LogAppendTime also the timestamp type and the largest timestamp, and then the checksum is computed anew.
-Source: "Record Batch" in the Apache Kafka documentation (https://kafka.apache.org/documentation/#recordbatch).
+The records themselves stay opaque. An append changes only the base offset and the leader epoch, which the checksum does
+not cover. For topics with LogAppendTime it also changes the timestamp type and the maximum timestamp, and recomputes
+the checksum. The format is described in https://kafka.apache.org/documentation/#recordbatch.
 
-**Delivery**: a batch whose checksum does not match is never taken for a whole one, neither from a client nor from disk.
-**Bounds**: a batch is at least 61 bytes, its length field a positive 31-bit number; whoever reads caps it further. It
-takes no more offsets than there can be records in its bytes.
+Guarantees: a batch with a wrong checksum is never accepted, from a client or from disk.
+
+Limits: a batch has at least 61 bytes, and its length field is a positive 31-bit integer; callers apply tighter limits.
+A batch cannot claim more offsets than the number of records that its bytes could hold.
 """
 
 from __future__ import annotations
@@ -43,18 +44,18 @@ _LOG_APPEND_TIME = 0x08
 _TRANSACTIONAL = 0x10
 _CONTROL = 0x20
 DELETE_HORIZON = 0x40
-"""Attribute of a batch that compaction wrote: its base timestamp is the time from which its tombstones may go."""
+"""Attribute flag set by compaction: the base timestamp is the time from which the batch's tombstones may be removed."""
 _CODECS_MAX = 4
 _RECORD_BYTES_MIN = 7
 _COMPRESSED_RECORDS_MAX = 10_000_000
-"""Nobody looks into a compressed batch; what it says must not use up a partition's offsets."""
+"""The record count of a compressed batch is not verified, so this cap keeps a false count from using up the offsets."""
 _SEQUENCE_MODULUS = 1 << 31
 
 Buffer = bytes | bytearray | memoryview
 
 
 class Header(NamedTuple):
-    """The fields of a batch header in their order on the wire; times in ms since 1970, -1 where there is none."""
+    """The fields of a batch header, in wire order. Timestamps are Unix milliseconds, or -1 if absent."""
 
     base_offset: int
     length: int
@@ -72,7 +73,7 @@ class Header(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes of the whole batch, header included."""
+        """The size of the batch in bytes, including the header."""
         return self.length + _LENGTH_FROM
 
     @property
@@ -82,22 +83,22 @@ class Header(NamedTuple):
 
     @property
     def last_sequence(self) -> int:
-        """Sequence number of the last record; they wrap from 2**31 - 1 to 0."""
+        """The sequence number of the last record. Sequence numbers wrap from 2**31 - 1 to 0."""
         return (self.base_sequence + self.last_offset_delta) % _SEQUENCE_MODULUS
 
     @property
     def log_append_time(self) -> bool:
-        """Whether `max_timestamp` is the time of append and counts for every record."""
+        """Whether `max_timestamp` is the append time and applies to every record."""
         return bool(self.attributes & _LOG_APPEND_TIME)
 
     @property
     def compression(self) -> int:
-        """0 none, 1 gzip, 2 snappy, 3 lz4, 4 zstd."""
+        """The codec number: 0 none, 1 gzip, 2 snappy, 3 lz4, 4 zstd."""
         return self.attributes & _COMPRESSION
 
 
 def parse_header(data: Buffer, position: int = 0) -> Header:
-    """The header at `position` of `data`; DecodeError unless its own fields make sense. Looks at no byte behind it."""
+    """Parse the header at `position`, without reading the records. Raise DecodeError if its fields are invalid."""
     if len(data) - position < HEADER_BYTES:
         raise DecodeError(f"a record batch needs {HEADER_BYTES} bytes of header; there are {len(data) - position}")
     header = Header._make(_HEADER.unpack_from(data, position))
@@ -111,17 +112,19 @@ def parse_header(data: Buffer, position: int = 0) -> Header:
 
 
 def pack_header(header: Header) -> bytes:
-    """The 61 bytes of `header`."""
     return _HEADER.pack(*header)
 
 
 def checksum(data: Buffer, position: int, size: int) -> int:
-    """CRC-32C over what the header's `crc` covers: everything after that field."""
+    """Return the CRC-32C of the batch at `position`, which covers everything after the `crc` field."""
     return _crc32c.crc32c(memoryview(data)[position + _CRC_FROM : position + size])
 
 
 def validate(data: Buffer) -> Header:
-    """The header of exactly one whole, intact batch as a producer may send it; ProtocolError with its code if not."""
+    """Check that `data` is exactly one intact batch that a producer may send, and return its header.
+
+    Raise ProtocolError with the matching Kafka error code otherwise.
+    """
     if len(data) > _LENGTH_FROM + 4 and data[_LENGTH_FROM + 4] != _MAGIC:
         message = f"record format {data[_LENGTH_FROM + 4]} is not supported; use a client that writes format {_MAGIC}"
         raise ProtocolError(Code.UNSUPPORTED_FOR_MESSAGE_FORMAT, message)
@@ -146,9 +149,9 @@ def validate(data: Buffer) -> Header:
     if header.records != header.last_offset_delta + 1:
         message = f"batch says {header.records} records with offsets up to {header.last_offset_delta}"
         raise ProtocolError(Code.INVALID_RECORD, message)
-    most = (len(data) - HEADER_BYTES) // _RECORD_BYTES_MIN if not header.compression else _COMPRESSED_RECORDS_MAX
-    if header.records > most:
-        message = f"batch of {len(data)} bytes says it has {header.records} records; at most {most} fit"
+    max_records = (len(data) - HEADER_BYTES) // _RECORD_BYTES_MIN if not header.compression else _COMPRESSED_RECORDS_MAX
+    if header.records > max_records:
+        message = f"batch of {len(data)} bytes says it has {header.records} records; at most {max_records} fit"
         raise ProtocolError(Code.INVALID_RECORD, message)
     if header.producer_id >= 0 and (header.producer_epoch < 0 or header.base_sequence < 0):
         message = f"producer {header.producer_id} sent epoch {header.producer_epoch}, sequence {header.base_sequence}"
@@ -157,13 +160,20 @@ def validate(data: Buffer) -> Header:
 
 
 def append_header(header: Header, batch: Buffer, base_offset: int, append_time_ms: int | None) -> tuple[Header, bytes]:
-    """The header, and its 61 bytes, with which `batch` enters the log; with a time for topics with LogAppendTime."""
-    attributes, largest, crc = header.attributes & ~_LOG_APPEND_TIME, header.max_timestamp, header.crc
+    """Return the header with which `batch` is stored, both parsed and packed.
+
+    Pass `append_time_ms` only for topics with LogAppendTime.
+    """
+    attributes = header.attributes & ~_LOG_APPEND_TIME
+    max_timestamp = header.max_timestamp
     if append_time_ms is not None:
-        attributes, largest = attributes | _LOG_APPEND_TIME, append_time_ms
-    stamped = header._replace(base_offset=base_offset, leader_epoch=0, attributes=attributes, max_timestamp=largest)
+        attributes |= _LOG_APPEND_TIME
+        max_timestamp = append_time_ms
+    stamped = header._replace(
+        base_offset=base_offset, leader_epoch=0, attributes=attributes, max_timestamp=max_timestamp
+    )
     packed = _HEADER.pack(*stamped)
-    if attributes != header.attributes or largest != header.max_timestamp:
+    if attributes != header.attributes or max_timestamp != header.max_timestamp:
         crc = _crc32c.crc32c(memoryview(batch)[HEADER_BYTES:], _crc32c.crc32c(packed[_CRC_FROM:]))
         stamped = stamped._replace(crc=crc)
         packed = _HEADER.pack(*stamped)
@@ -171,7 +181,7 @@ def append_header(header: Header, batch: Buffer, base_offset: int, append_time_m
 
 
 def _varint(data: Buffer, position: int) -> tuple[int, int]:
-    """A zigzag varint (at most 10 bytes) and the position after it."""
+    """Read a zigzag varint of at most 10 bytes. Return its value and the position after it."""
     value = 0
     for count in range(10):
         if position >= len(data):
@@ -181,14 +191,14 @@ def _varint(data: Buffer, position: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << (7 * count)
         if byte < 0x80:
             return (value >> 1) ^ -(value & 1), position
-    raise DecodeError("record batch ends within a number")
+    raise DecodeError("record batch has a truncated or overlong varint")
 
 
 def record_at(header: Header, batch: Buffer, timestamp_ms: int) -> tuple[int, int]:
-    """(offset, timestamp) of the first record not older than `timestamp_ms` in a batch that has one.
+    """Return the offset and timestamp of the first record at or after `timestamp_ms`. The batch must contain one.
 
-    Compressed batches stay closed: for them it is the first offset with the batch's largest timestamp,
-    so a reader starts at most one batch early.
+    A compressed batch is not decompressed: the result is its first offset and its maximum timestamp, so a consumer
+    starts at most one batch early.
     """
     if header.log_append_time or header.compression:
         return header.base_offset, header.max_timestamp

@@ -1,12 +1,14 @@
-"""What the log knows beside its records, in SQLite: topics, their settings, where each partition starts, producer ids.
+"""The log's metadata in SQLite: topics, their settings, log start offsets, producer ids and committed offsets.
 
-Two files. `catalog.sqlite` is written seldom and synced with each change (synchronous=FULL). `offsets.sqlite` holds the
-committed offsets of consumer groups, in a write-ahead log that is not synced with each commit: at a power loss the last
-commits may be missing, and their records are read again. What is forgotten with a topic is synced.
+`catalog.sqlite` is rarely written and is synced on every change (synchronous=FULL). `offsets.sqlite` holds the
+committed offsets of consumer groups. It uses a write-ahead log that is not synced on every commit, so a power loss can
+drop the latest commits, and consumers then read those records again. Deleting a topic's offsets is synced.
 
-**Delivery**: a topic, a setting, a log start or a block of producer ids that was answered survives any crash. A deleted
-topic's directories are listed as doomed in the same transaction, and removed on the next start if not before.
-**Bounds**: topic names have at most 249 characters; how many partitions there are is checked by the store.
+Guarantees: a topic, setting, log start offset or block of producer ids survives any crash once it has been
+acknowledged. The transaction that deletes a topic also lists its directories in the table `doomed`, so they are removed
+at the next start at the latest.
+
+Limits: the store checks the length of topic names (249 characters) and the number of partitions.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ CREATE TABLE IF NOT EXISTS idle ("group" TEXT PRIMARY KEY, seconds INTEGER NOT N
 
 @dataclass(frozen=True)
 class TopicRow:
-    """One topic as the catalog has it; `log_starts` and `cleaned` by partition, 0 where absent."""
+    """A topic as stored in the catalog. `log_starts` and `cleaned` are keyed by partition; a missing entry means 0."""
 
     name: str
     id: uuid.UUID
@@ -58,12 +60,12 @@ class TopicRow:
     configs: dict[str, str]
     log_starts: dict[int, int]
     cleaned: dict[int, tuple[int, int]]
-    """How far compaction is (an offset), and when the next tombstones may go (ms since 1970, 0: none wait)."""
+    """The offset that compaction has reached, and the next delete horizon (ms since the epoch; 0 if there is none)."""
 
 
 @dataclass(frozen=True)
 class CommittedOffset:
-    """One group's commit for one partition."""
+    """The offset that a consumer group has committed for one partition."""
 
     topic: str
     partition: int
@@ -94,17 +96,17 @@ def _open(path: Path, schema: str, *, journal: str, synchronous: str) -> sqlite3
 
 
 class _Database:
-    """A connection, and why the last transaction on it was refused."""
+    """A SQLite connection that remembers why its last transaction failed."""
 
     def __init__(self, path: Path, schema: str, *, journal: str, synchronous: str) -> None:
         self._connection = _open(path, schema, journal=journal, synchronous=synchronous)
         self._name = path.name
         self.refusal = ""
-        """Empty once a transaction was taken again."""
+        """The error message of the last failed transaction. A successful transaction clears it."""
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
-        """BEGIN IMMEDIATE ... COMMIT; where any of it fails (a full disk: at the COMMIT), nothing of it happened."""
+        """Run the block in an immediate transaction, and roll back on any error. A full disk fails at the COMMIT."""
         try:
             self._connection.execute("BEGIN IMMEDIATE")
             yield self._connection
@@ -113,20 +115,20 @@ class _Database:
             if self._connection.in_transaction:
                 self._connection.execute("ROLLBACK")
             if isinstance(error, sqlite3.OperationalError):
-                self.refusal = f"{self._name} takes no changes: {error}; free some space or check the disk"
+                self.refusal = f"{self._name} cannot be written: {error}; free some space or check the disk"
             raise
         self.refusal = ""
 
     def close(self) -> None:
-        """Close the file; a write-ahead log is merged in."""
+        """Close the database, which also checkpoints its write-ahead log if it has one."""
         self._connection.close()
 
 
 class Catalog(_Database):
-    """`catalog.sqlite` in the log's directory; each method is one transaction, synced before it returns.
+    """The file `catalog.sqlite`. Each method is one transaction and is synced before it returns.
 
-    Its journal stays (PERSIST) instead of being made for each transaction, so that records can be deleted, which is a
-    transaction too, when the disk has no room for a journal.
+    The journal file is kept between transactions (journal_mode=PERSIST). Deleting records needs a transaction, and must
+    work when the disk is too full to create a journal.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -141,18 +143,18 @@ class Catalog(_Database):
         return row[0]
 
     def producer_id(self) -> int:
-        """An id never given before: blocks are reserved ahead, and the rest of one is lost with the process."""
+        """Return a new producer id. Ids are reserved in blocks; a restart skips the unused rest of a block."""
         if self._next_producer_id >= self._reserved:
             reserved = self._reserved + _PRODUCER_ID_BLOCK
             with self._transaction() as connection:
                 connection.execute("UPDATE facts SET value = ? WHERE name = 'next_producer_id'", (reserved,))
             self._reserved = reserved
-        given = self._next_producer_id
+        producer_id = self._next_producer_id
         self._next_producer_id += 1
-        return given
+        return producer_id
 
     def topics(self) -> list[TopicRow]:
-        """All topics, by name."""
+        """Return all topics, sorted by name."""
         configs: dict[str, dict[str, str]] = {}
         starts: dict[str, dict[int, int]] = {}
         for topic, name, value in self._connection.execute("SELECT topic, name, value FROM configs"):
@@ -160,8 +162,8 @@ class Catalog(_Database):
         for topic, partition, offset in self._connection.execute("SELECT topic, partition, offset FROM log_starts"):
             starts.setdefault(topic, {})[partition] = offset
         cleaned: dict[str, dict[int, tuple[int, int]]] = {}
-        for topic, partition, *known in self._connection.execute("SELECT * FROM cleaned"):
-            cleaned.setdefault(topic, {})[partition] = (known[0], known[1])
+        for topic, partition, clean_offset, horizon_ms in self._connection.execute("SELECT * FROM cleaned"):
+            cleaned.setdefault(topic, {})[partition] = (clean_offset, horizon_ms)
         rows = self._connection.execute("SELECT name, id, partitions FROM topics ORDER BY name")
         return [
             TopicRow(
@@ -176,7 +178,7 @@ class Catalog(_Database):
         ]
 
     def create_topic(self, name: str, partitions: int, configs: Mapping[str, str]) -> TopicRow:
-        """A new topic with a new id."""
+        """Store a new topic under a random id."""
         row = TopicRow(name, uuid.uuid4(), partitions, dict(configs), {}, {})
         with self._transaction() as connection:
             connection.execute("INSERT INTO topics VALUES (?, ?, ?)", (name, row.id.bytes, partitions))
@@ -184,7 +186,7 @@ class Catalog(_Database):
         return row
 
     def set_partitions(self, name: str, partitions: int) -> None:
-        """Raise a topic's number of partitions."""
+        """Increase a topic's partition count."""
         with self._transaction() as connection:
             connection.execute("UPDATE topics SET partitions = ? WHERE name = ?", (partitions, name))
 
@@ -195,18 +197,18 @@ class Catalog(_Database):
             connection.executemany("INSERT INTO configs VALUES (?, ?, ?)", [(name, *item) for item in configs.items()])
 
     def set_log_start(self, name: str, partition: int, offset: int) -> None:
-        """Records of the partition below `offset` are gone."""
+        """Record that the partition's records below `offset` are deleted."""
         with self._transaction() as connection:
             connection.execute("INSERT OR REPLACE INTO log_starts VALUES (?, ?, ?)", (name, partition, offset))
 
     def set_cleaned(self, name: str, partition: int, offset: int, horizon_ms: int) -> None:
-        """Compaction has looked at everything below `offset`; its next tombstones may go at `horizon_ms` (0: none)."""
+        """Record that compaction has reached `offset`, and the next delete horizon (0 if there is none)."""
         with self._transaction() as connection:
             row = (name, partition, offset, horizon_ms)
             connection.execute("INSERT OR REPLACE INTO cleaned VALUES (?, ?, ?, ?)", row)
 
     def delete_topic(self, name: str, directories: Iterable[str]) -> None:
-        """Forget a topic; its `directories` are doomed until `removed` says that they are gone."""
+        """Delete a topic, and list its `directories` for removal until `mark_removed()` is called."""
         with self._transaction() as connection:
             connection.execute("DELETE FROM configs WHERE topic = ?", (name,))
             connection.execute("DELETE FROM log_starts WHERE topic = ?", (name,))
@@ -217,26 +219,28 @@ class Catalog(_Database):
             )
 
     def doomed(self) -> list[str]:
-        """Names of directories that are to be removed."""
+        """Return the names of deleted topics' directories that still have to be removed."""
         return [name for (name,) in self._connection.execute("SELECT directory FROM doomed")]
 
     def removed(self, directories: Iterable[str]) -> None:
-        """These directories are gone."""
+        """Take `directories` off the list of pending removals."""
         with self._transaction() as connection:
             connection.executemany("DELETE FROM doomed WHERE directory = ?", [(name,) for name in directories])
 
 
 class Offsets(_Database):
-    """`offsets.sqlite`: the commits of consumer groups."""
+    """The file `offsets.sqlite`, which holds the committed offsets of consumer groups."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / "offsets.sqlite", _OFFSETS, journal="WAL", synchronous="NORMAL")
 
     def commit(self, group: str, offsets: Iterable[CommittedOffset]) -> None:
-        """Replace the group's offsets of these partitions, all or none."""
-        rows = [(group, each.topic, each.partition, each.offset, each.leader_epoch, each.metadata) for each in offsets]
+        """Store the group's offsets for these partitions atomically."""
+        rows = [
+            (group, entry.topic, entry.partition, entry.offset, entry.leader_epoch, entry.metadata) for entry in offsets
+        ]
         with self._transaction() as connection:
-            # Idle consumers commit the same again and again; an update that changes nothing writes nothing.
+            # Idle consumers keep committing the same offsets. SQLite writes nothing for an update that changes nothing.
             connection.executemany(
                 'INSERT INTO offsets VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT ("group", topic, partition) DO UPDATE '
                 "SET offset = excluded.offset, leader_epoch = excluded.leader_epoch, metadata = excluded.metadata",
@@ -246,39 +250,47 @@ class Offsets(_Database):
         crash_point("log.offsets.after_commit")
 
     def committed(self, group: str) -> dict[tuple[str, int], CommittedOffset]:
-        """Everything the group has committed, by topic and partition."""
+        """Return the group's committed offsets, keyed by (topic, partition)."""
         rows = self._connection.execute(
             'SELECT topic, partition, offset, leader_epoch, metadata FROM offsets WHERE "group" = ?', (group,)
         )
         return {(row[0], row[1]): CommittedOffset(*row) for row in rows}
 
     def groups(self) -> list[str]:
-        """Names of the groups that have commits."""
+        """Return the names of the groups that have committed offsets."""
         return [name for (name,) in self._connection.execute('SELECT DISTINCT "group" FROM offsets')]
 
     def delete(self, group: str, partitions: Iterable[tuple[str, int]]) -> None:
-        """Forget the group's commits of these partitions, all or none."""
+        """Delete the group's offsets for these partitions atomically."""
         rows = [(group, topic, number) for topic, number in partitions]
         with self._transaction() as connection:
             connection.executemany('DELETE FROM offsets WHERE "group" = ? AND topic = ? AND partition = ?', rows)
 
-    def expire(self, idle: Iterable[str], more_s: int, kept_s: int) -> set[str]:
-        """These groups, and no others, were idle for `more_s` more; those with `kept_s` are forgotten, and named."""
+    def expire(self, idle: Iterable[str], elapsed_s: int, retention_s: int) -> set[str]:
+        """Add `elapsed_s` to the idle time of the `idle` groups, and reset that of all others.
+
+        Delete the offsets of groups that have been idle for `retention_s`, and return their names.
+        """
         with self._transaction() as connection:
-            known: dict[str, int] = dict(connection.execute('SELECT "group", seconds FROM idle'))
-            now = {name: known.get(name, 0) + more_s for name in idle}
-            ended = {name for name, seconds in now.items() if seconds >= kept_s}
-            connection.execute("DELETE FROM idle WHERE true")  # without WHERE an empty table is written, too
-            connection.executemany("INSERT INTO idle VALUES (?, ?)", [(n, s) for n, s in now.items() if n not in ended])
-            connection.executemany('DELETE FROM offsets WHERE "group" = ?', [(name,) for name in ended])
-        return ended
+            previous_idle_s: dict[str, int] = dict(connection.execute('SELECT "group", seconds FROM idle'))
+            idle_s = {name: previous_idle_s.get(name, 0) + elapsed_s for name in idle}
+            expired = {name for name, seconds in idle_s.items() if seconds >= retention_s}
+            # Without a WHERE clause, SQLite writes to disk even if the table is empty.
+            connection.execute("DELETE FROM idle WHERE true")
+            connection.executemany(
+                "INSERT INTO idle VALUES (?, ?)", [(n, s) for n, s in idle_s.items() if n not in expired]
+            )
+            connection.executemany('DELETE FROM offsets WHERE "group" = ?', [(name,) for name in expired])
+        return expired
 
     def delete_group(self, group: str) -> None:
-        """Forget a group's commits."""
+        """Delete all offsets of a group."""
         self._connection.execute('DELETE FROM offsets WHERE "group" = ?', (group,))
 
     def delete_topic(self, topic: str) -> None:
-        """Forget all groups' commits for a topic, synced: the next topic of this name must not get them back."""
+        """Delete all groups' offsets for a topic. This is synced, so a new topic with the same name cannot inherit
+        them.
+        """
         self._connection.execute("PRAGMA synchronous = FULL")
         try:
             self._connection.execute("DELETE FROM offsets WHERE topic = ?", (topic,))

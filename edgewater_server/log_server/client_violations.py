@@ -1,7 +1,9 @@
-"""What clients did that they should not, and what the log did about it: counted, logged sparingly, told as one alarm.
+"""Count protocol violations by clients, rate-limit their log lines, and summarize them in one service alert.
 
-**Delivery**: counts are of this process. **Bounds**: of each kind LOGGED_MAX lines in WINDOW_S seconds are logged, and
-one that says how many more there were; the alarm is one sentence, and ends WINDOW_S after the last event.
+The counts start at zero with each process.
+
+Limits: for each kind of violation, at most LOGGED_MAX lines are logged in WINDOW_S seconds, plus one line with the
+number that were suppressed. The alert clears WINDOW_S after the last violation.
 """
 
 from __future__ import annotations
@@ -17,24 +19,23 @@ LOGGED_MAX = 5
 
 
 class Kind(Enum):
-    """By the name of their counter in the status, with what the alarm calls them."""
+    """A kind of violation. Its value is the counter's name in the status file and the description used in the alert."""
 
-    REFUSED = "connections_refused", "connections beyond connections_max refused"
-    STALLED = "connections_stalled", "connections of clients that neither sent nor took their bytes closed"
-    UNIDENTIFIED = "connections_unidentified", "connections without a service's certificate refused"
-    MALFORMED = "requests_malformed", "malformed requests"
-    UNSUPPORTED = "requests_unsupported", "requests in versions that this log does not have"
-    FAILED = "requests_failed", "requests that had no answer but to close the connection"
+    REFUSED = "connections_refused", "connection{s} rejected at connections_max"
+    STALLED = "connections_stalled", "stalled connection{s} closed"
+    UNIDENTIFIED = "connections_unidentified", "connection{s} rejected for lack of a service certificate"
+    MALFORMED = "requests_malformed", "malformed request{s}"
+    UNSUPPORTED = "requests_unsupported", "request{s} with an unsupported version"
+    FAILED = "requests_failed", "connection{s} closed after a failed request"
 
     @property
     def counter(self) -> str:
-        """Name in the status file."""
+        """The name of the counter in the status file."""
         return self.value[0]
 
-    @property
-    def words(self) -> str:
-        """What the alarm says."""
-        return self.value[1]
+    def describe(self, count: int) -> str:
+        """Return the description in the singular or the plural, to follow `count`."""
+        return self.value[1].format(s="" if count == 1 else "s")
 
 
 @dataclass
@@ -47,43 +48,43 @@ class _Tally:
 
 
 class Complaints:
-    """All kinds together; times in seconds of any steady clock."""
+    """Counters for all kinds of violation. Times are seconds on any monotonic clock."""
 
     def __init__(self) -> None:
         self._tallies = {kind: _Tally() for kind in Kind}
 
     def add(self, kind: Kind, now_s: float) -> bool:
-        """Count one; whether it is to be logged."""
-        tally = self._tallies[kind]
-        if now_s - tally.last_s >= WINDOW_S:
-            tally.since_quiet = 0
-        if now_s - tally.window_from_s >= WINDOW_S:
-            tally.window_from_s, tally.in_window = now_s, 0
-        tally.total += 1
-        tally.in_window += 1
-        tally.since_quiet += 1
-        tally.last_s = now_s
-        return tally.in_window <= LOGGED_MAX
+        """Count a violation, and return True if it should be logged."""
+        counter = self._tallies[kind]
+        if now_s - counter.last_s >= WINDOW_S:
+            counter.since_quiet = 0
+        if now_s - counter.window_from_s >= WINDOW_S:
+            counter.window_from_s, counter.in_window = now_s, 0
+        counter.total += 1
+        counter.in_window += 1
+        counter.since_quiet += 1
+        counter.last_s = now_s
+        return counter.in_window <= LOGGED_MAX
 
     def unsaid(self, now_s: float) -> list[str]:
-        """Lines to log now for what was not logged in windows that are over; each is given once."""
+        """Return, once, a log line for each finished window in which violations were suppressed."""
         lines = []
-        for kind, tally in self._tallies.items():
-            more = tally.in_window - LOGGED_MAX
-            if more > 0 and now_s - tally.window_from_s >= WINDOW_S:
-                lines.append(f"{more} more {kind.words} in {WINDOW_S:.0f} s")
-                tally.in_window = 0
+        for kind, counter in self._tallies.items():
+            suppressed = counter.in_window - LOGGED_MAX
+            if suppressed > 0 and now_s - counter.window_from_s >= WINDOW_S:
+                lines.append(f"{suppressed} more {kind.describe(suppressed)} in {WINDOW_S:.0f} s")
+                counter.in_window = 0
         return lines
 
     def counts(self) -> Mapping[str, int]:
-        """All counters since the start, by name."""
-        return {kind.counter: tally.total for kind, tally in self._tallies.items()}
+        """Return the totals since the process started, keyed by counter name."""
+        return {kind.counter: counter.total for kind, counter in self._tallies.items()}
 
     def alarm(self, now_s: float) -> str:
-        """One sentence while there were events in the last WINDOW_S; empty otherwise."""
+        """Return a one-sentence alert, or "" if there was no violation in the last WINDOW_S seconds."""
         recent = [
-            f"{tally.since_quiet} {kind.words}"
-            for kind, tally in self._tallies.items()
-            if now_s - tally.last_s < WINDOW_S
+            f"{counter.since_quiet} {kind.describe(counter.since_quiet)}"
+            for kind, counter in self._tallies.items()
+            if now_s - counter.last_s < WINDOW_S
         ]
-        return f"clients: {', '.join(recent)}; the log's standard error names some of them" if recent else ""
+        return f"clients: {', '.join(recent)}; see the log server's standard error for examples" if recent else ""

@@ -1,16 +1,16 @@
-"""The Kafka protocol's messages: the one module that knows kafka-python's `kafka.protocol`.
+"""Decode Kafka requests and encode responses. This is the only module that imports kafka-python's `kafka.protocol`.
 
-Requests are decoded and responses encoded with the same schemas the client library uses (Apache Kafka's own message
-definitions). A response is built without a version and encoded for the version of its request, so one handler serves
-all versions. On the wire (https://kafka.apache.org/protocol): a frame is an int32 length and that many bytes; a request
-begins with api key int16, version int16, correlation id int32, client id (int16 length, or -1), then in flexible
-versions tagged fields.
+The schemas are Apache Kafka's own message definitions, as shipped with the client library. A handler builds a response
+without a version, and it is encoded in the version of the request, so one handler serves all versions.
 
-Versions are capped below the flexible ones wherever nothing is lost by it. Produce and Fetch stay below 13 (topic ids
-instead of names); the next-generation group protocol (KIP-848) and transactions are not offered.
+A frame is an int32 length followed by that many bytes (https://kafka.apache.org/protocol). A request starts with the
+API key (int16), version (int16), correlation id (int32) and client id (int16 length, or -1). In flexible versions,
+tagged fields follow.
 
-**Bounds**: each request is walked through by `shape.py` before the library decodes it; frames are bounded by whoever
-reads them.
+Supported versions stop below the flexible ones unless a feature would be lost. Produce and Fetch stay below version 13,
+which uses topic ids instead of names. The new consumer group protocol (KIP-848) and transactions are not offered.
+
+Limits: `request_validation.py` checks each request before the library decodes it. The caller limits the frame size.
 """
 
 from __future__ import annotations
@@ -123,8 +123,8 @@ PRODUCE_KEY = 0
 API_VERSIONS_KEY = 18
 
 SUPPORTED: dict[int, tuple[Any, int, int]] = {
-    request.API_KEY: (request, least, most)
-    for request, least, most in (
+    request.API_KEY: (request, min_version, max_version)
+    for request, min_version, max_version in (
         (ProduceRequest, 3, 8),
         (FetchRequest, 4, 11),
         (ListOffsetsRequest, 1, 5),
@@ -152,7 +152,7 @@ SUPPORTED: dict[int, tuple[Any, int, int]] = {
         (DescribeClusterRequest, 0, 1),
     )
 }
-"""Api key -> (request class, least version, most version)."""
+"""Maps each API key to (request class, minimum version, maximum version)."""
 
 _HEAD = struct.Struct(">hhih")
 _CLIENT_ID_BYTES_MAX = 1024
@@ -161,7 +161,7 @@ _WIDE = {"string": False, "bytes": True, "records": True}
 
 
 class UnsupportedRequestError(DecodeError):
-    """A request that this log does not know in this version; `key`, `version` and `correlation_id` are set."""
+    """The server does not support this API key, or not in this version."""
 
     def __init__(self, key: int, version: int, correlation_id: int) -> None:
         super().__init__(f"request {key} in version {version} is not supported")
@@ -170,7 +170,7 @@ class UnsupportedRequestError(DecodeError):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One decoded request; `body` has the message's fields as attributes, in snake case."""
+    """A decoded request. `body` has the message's fields as snake_case attributes."""
 
     key: int
     version: int
@@ -181,16 +181,19 @@ class Request:
 
 
 def advertised() -> list[tuple[int, int, int]]:
-    """(api key, least, most version) for ApiVersions.
+    """Return (API key, minimum version, maximum version) for the ApiVersions response.
 
-    Produce begins at 0, because librdkafka takes a higher one for a broker that it cannot use (KAFKA-18659).
+    Produce is advertised from version 0, because librdkafka otherwise treats the broker as unusable (KAFKA-18659).
     """
-    return [(key, 0 if key == PRODUCE_KEY else least, most) for key, (_, least, most) in sorted(SUPPORTED.items())]
+    return [
+        (key, 0 if key == PRODUCE_KEY else min_version, max_version)
+        for key, (_, min_version, max_version) in sorted(SUPPORTED.items())
+    ]
 
 
 @functools.cache
 def _plan(key: int, version: int) -> Plan:
-    """What follows the client id in a request of this kind."""
+    """Return the layout of the bytes that follow the client id in this kind of request."""
     request_class = SUPPORTED[key][0]
     flexible = request_class.flexible_version_q(version)
     body = _plan_of(request_class.fields.values(), version, flexible=flexible)
@@ -219,15 +222,15 @@ def _simple(kind: str, flexible: bool, nullable: bool) -> int | Text:
 
 
 def decode_request(frame: memoryview, client_host: str = "") -> Request:
-    """The request in `frame` (without its length); keeps nothing of `frame`.
+    """Decode `frame`, which excludes the length prefix. The result keeps no reference to `frame`.
 
-    Raises DecodeError for bytes that are none, UnsupportedRequestError for what is not in SUPPORTED.
+    Raise DecodeError if the request is malformed, and UnsupportedRequestError if it is not in SUPPORTED.
     """
     if len(frame) < _HEAD.size:
         raise DecodeError(f"request of {len(frame)} bytes is shorter than its header")
     key, version, correlation_id, client_bytes = _HEAD.unpack_from(frame)
-    request_class, least, most = SUPPORTED.get(key, (None, 0, -1))
-    if not least <= version <= most:
+    request_class, min_version, max_version = SUPPORTED.get(key, (None, 0, -1))
+    if not min_version <= version <= max_version:
         raise UnsupportedRequestError(key, version, correlation_id)
     position = _HEAD.size + max(0, client_bytes)
     if client_bytes > _CLIENT_ID_BYTES_MAX or position > len(frame):
@@ -244,7 +247,7 @@ def decode_request(frame: memoryview, client_host: str = "") -> Request:
 
 
 def encode_response(request: Request, response: Any, version: int | None = None) -> bytearray:
-    """The frame, length included, that answers `request`."""
+    """Encode the response to `request` as a frame, including the length prefix."""
     response.API_VERSION = request.version if version is None else version
     response.with_header(request.correlation_id)
     frame: bytearray = response.encode(header=True, framed=True)

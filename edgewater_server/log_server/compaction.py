@@ -1,19 +1,25 @@
-"""Compaction of one partition: of each key the last record stays. What to do is decided here, and files are written.
+"""Log compaction for one partition: keep only the latest record of each key.
 
-    1. `choose`: the finished segments from the first on, if enough of their bytes came after the last pass.
-    2. `last_offsets`: read what is new, and note the last offset of each key (a 16-byte digest), up to `keys_max` keys.
-    3. For each group of neighbours that fit into one segment: `rewrite` them without the records whose keys come again
-       later, into a new file, synced, with its seal. `maintenance.py` then renames it, which replaces the group.
-    4. When all groups are through, everything below `end_offset` is clean. Keys that did not fit are the next pass's.
+This module decides what to compact and writes the new files. A pass has four steps:
 
-Offsets never change. A batch that loses all its records goes, unless the producer table remembers it or it is the last
-of its file: then its header stays. Tombstones (records without a value) stay for delete.retention.ms after the pass
-that removed what was before them; the time stands in their batch (KIP-534). A batch that cannot be decoded, because its
-codec is not installed or a producer wrote nonsense, stays as it is and is counted; tombstones behind one stay too,
-since nobody knows what is in it. Records without a key, in a topic that was not always compacted, stay.
+    1. `select_segments` picks the closed segments, if enough of their bytes were written since the last pass.
+    2. `build_offset_map` reads the new records and maps a 16-byte digest of each key to its latest offset.
+    3. `rewrite` copies each group of adjacent segments into one new, synced file, without the superseded records.
+       `maintenance.py` then renames that file, which replaces the group.
+    4. Everything below `end_offset` is now clean. Keys that did not fit into the map are left for the next pass.
 
-**Delivery**: files are only added here; a crash leaves files that recovery removes. **Bounds**: in memory are
-`keys_max` digests (about 200 bytes each), one batch, and one window of a scan; `Pace` bounds bytes a second.
+Offsets never change. A batch that loses all its records is dropped, but its header stays if the producer table refers
+to it or if it is the last batch of the file. A tombstone (a record without a value) stays for delete.retention.ms after
+the pass that removed its predecessors; the deadline is stored in its batch (KIP-534). Records without a key stay; they
+exist if the topic was not always compacted.
+
+A batch that cannot be decoded, because it is malformed or its codec is not installed, is counted and left unchanged.
+Tombstones after it stay too, because it may contain their keys.
+
+Guarantees: old files are removed only after the rename. Recovery removes any file that a crash leaves behind.
+
+Limits: memory holds `keys_max` digests (about 200 bytes each), one batch and one scan buffer. `CompactionThrottle`
+limits the bytes per second.
 """
 
 from __future__ import annotations
@@ -58,15 +64,15 @@ _DIGEST_BYTES = 16
 
 
 class StoppedError(RetryError):
-    """The log ends, or the partition is closed: the pass is given up, and begins anew another time."""
+    """The server is shutting down or the partition was closed. The pass is abandoned and starts over later."""
 
 
 class NoRoomError(RetryError):
-    """The disk has no room for the new file; appends need what there is."""
+    """There is not enough free disk space for the new file. The remaining space is left for appends."""
 
 
 class Pace:
-    """Sleeps so that not more than `bytes_per_s` are spent; StoppedError once it was told to stop."""
+    """Limits compaction I/O to `bytes_per_s` by sleeping."""
 
     def __init__(self, bytes_per_s: int) -> None:
         self._bytes_per_s = bytes_per_s
@@ -74,75 +80,75 @@ class Pace:
         self._free_at_s = 0.0
 
     def stop(self) -> None:
-        """End whoever spends, from any thread."""
+        """Make current and future calls of `consume()` raise CompactionStoppedError. Any thread may call this."""
         self._stop.set()
 
     def spend(self, count: int) -> None:
-        """Count these bytes, and wait until they are allowed."""
+        """Account for `count` bytes, and sleep until the rate limit allows them."""
         now_s = time.monotonic()
         self._free_at_s = max(self._free_at_s, now_s) + count / self._bytes_per_s
         if self._stop.wait(max(0.0, self._free_at_s - now_s)):
-            raise StoppedError("the log ends")
+            raise StoppedError("the log is shutting down")
 
 
 @dataclass(kw_only=True)
 class Counts:
-    """What compaction has done since the start."""
+    """Compaction totals, for one pass or since the server started."""
 
     passes: int = 0
     records_removed: int = 0
     bytes_removed: int = 0
     batches_undecodable: int = 0
-    """Batches that the last pass of each partition left as they are, added up over passes."""
+    """Batches that could not be decoded and were left unchanged. Every pass that meets one counts it again."""
 
 
 @dataclass(kw_only=True)
 class Pass:
-    """One pass over a partition: what it found so far, in the order of offsets."""
+    """The inputs and running results of one pass over a partition, which proceeds in offset order."""
 
     segments: list[Segment]
     clean_offset: int
     now_ms: int
     delete_retention_ms: int
     remembered: frozenset[int]
-    """Base offsets of batches whose headers the producer table needs."""
+    """The base offsets of the batches whose headers the producer table needs."""
     horizon_ms: int = 0
-    """When the next tombstones may go; 0: none wait."""
+    """The earliest delete horizon of the remaining tombstones, or 0 if there is none."""
     counts: Counts = field(default_factory=Counts)
 
     def note_horizon(self, horizon_ms: int) -> None:
-        """A batch with tombstones stays."""
+        """Record the delete horizon of a batch that is retained."""
         if horizon_ms and not self.counts.batches_undecodable:
             self.horizon_ms = min(self.horizon_ms or horizon_ms, horizon_ms)
 
 
 @dataclass(frozen=True)
 class LastOffsets:
-    """Digest of each key -> its last offset; complete for the offsets below `end_offset`."""
+    """Maps the digest of each key to its latest offset. The map is complete for offsets below `end_offset`."""
 
     by_key: dict[bytes, int]
     end_offset: int
 
     def keeps(self, offset: int, key: bytes) -> bool:
-        """Whether no later record of this key is known."""
+        """Return True if the map has no later record with this key."""
         return self.by_key.get(_digest(key), -1) <= offset
 
 
 @dataclass(frozen=True, kw_only=True)
 class Cleaned:
-    """A finished file, not yet in place: `segment` is what it will be, `temporary` where its bytes are."""
+    """A complete compacted file at `temporary`. Once renamed, it becomes `segment` and replaces `old`."""
 
     segment: Segment
     temporary: Path
     old: list[Segment]
 
     def discard(self) -> None:
-        """It is not wanted."""
+        """Delete the new file and its summary."""
         self.temporary.unlink(missing_ok=True)
         self.segment.seal_path.unlink(missing_ok=True)
 
     def settle(self) -> None:
-        """It was renamed: make that durable, then remove the old files."""
+        """Make the rename durable, then delete the old files."""
         sync_folder(self.segment.path.parent)
         for segment in self.old:
             segment.path.unlink(missing_ok=True)
@@ -157,30 +163,34 @@ def _digest(key: bytes) -> bytes:
 def choose(
     finished: Sequence[Segment], config: TopicConfig, *, clean_offset: int, horizon_ms: int, now_ms: int
 ) -> list[Segment]:
-    """The segments that a pass is to look at now; none while it is not worth it.
+    """Return the segments to compact now, or an empty list if no pass is due.
 
-    It is when new bytes are more than min.cleanable.dirty.ratio of all, when the first new record is older than
-    max.compaction.lag.ms, or when tombstones may go. Segments with a record younger than min.compaction.lag.ms wait.
+    A pass is due if the share of uncompacted bytes exceeds min.cleanable.dirty.ratio, if the first uncompacted record
+    is older than max.compaction.lag.ms, or if a delete horizon has passed. Selection stops at the first segment with a
+    record younger than min.compaction.lag.ms.
     """
     youngest_ms = now_ms - config.min_compaction_lag_ms
-    ripe = list(takewhile(lambda each: not config.min_compaction_lag_ms or each.max_timestamp <= youngest_ms, finished))
-    new = [segment for segment in ripe if segment.next_offset > clean_offset]
+    eligible = list(
+        takewhile(lambda segment: not config.min_compaction_lag_ms or segment.max_timestamp <= youngest_ms, finished)
+    )
+    dirty = [segment for segment in eligible if segment.next_offset > clean_offset]
     if 0 < horizon_ms <= now_ms:
-        return ripe
-    if not new:
+        return eligible
+    if not dirty:
         return []
-    new_bytes, all_bytes = (sum(segment.size for segment in each) for each in (new, ripe))
-    overdue = 0 <= new[0].first_timestamp() < now_ms - config.max_compaction_lag_ms
-    return ripe if overdue or new_bytes > config.min_dirty_ratio * all_bytes else []
+    dirty_bytes = sum(segment.size for segment in dirty)
+    all_bytes = sum(segment.size for segment in eligible)
+    overdue = 0 <= dirty[0].first_timestamp() < now_ms - config.max_compaction_lag_ms
+    return eligible if overdue or dirty_bytes > config.min_dirty_ratio * all_bytes else []
 
 
 def groups(segments: Sequence[Segment], end_offset: int, segment_bytes: int) -> Iterator[list[Segment]]:
-    """The segments that begin below `end_offset`, in runs of at most `segment_bytes` (or one) each."""
+    """Split the segments that start below `end_offset` into groups of at most `segment_bytes`, or of one segment."""
     group: list[Segment] = []
     for segment in segments:
         if segment.base_offset >= end_offset:
             break
-        if group and sum(each.size for each in group) + segment.size > segment_bytes:
+        if group and sum(member.size for member in group) + segment.size > segment_bytes:
             yield group
             group = []
         group.append(segment)
@@ -188,13 +198,13 @@ def groups(segments: Sequence[Segment], end_offset: int, segment_bytes: int) -> 
         yield group
 
 
-def _batches(segment: Segment, pace: Pace, next_offset: int = 0) -> Iterator[tuple[Header, bytes]]:
-    """Each batch of a finished segment that ends above `next_offset`; DecodeError where the file is damaged."""
+def _batches(segment: Segment, throttle: Pace, next_offset: int = 0) -> Iterator[tuple[Header, bytes]]:
+    """Yield the batches of a closed segment that end above `next_offset`. Raise DecodeError if the file is corrupt."""
     descriptor = os.open(segment.path, os.O_RDONLY | os.O_CLOEXEC)
     end = 0
     try:
         for position, header in segment.scan(descriptor, 0, segment.size):
-            pace.spend(header.size)
+            throttle.spend(header.size)
             if header.next_offset > next_offset:
                 yield header, os.pread(descriptor, header.size, position)
             end = position + header.size
@@ -204,14 +214,14 @@ def _batches(segment: Segment, pace: Pace, next_offset: int = 0) -> Iterator[tup
         raise DecodeError(f"{segment.path} is damaged at byte {end}; it is left as it is")
 
 
-def last_offsets(work: Pass, keys_max: int, pace: Pace) -> LastOffsets:
-    """Step 2. A batch is taken as a whole, so there may be more keys than `keys_max` by those of one batch."""
+def last_offsets(current_pass: Pass, keys_max: int, throttle: Pace) -> LastOffsets:
+    """Map each uncompacted key to its latest offset. Batches are read whole, so the last one may exceed `keys_max`."""
     by_key: dict[bytes, int] = {}
-    end_offset = work.clean_offset
-    for segment in work.segments:
-        if segment.next_offset <= work.clean_offset:
+    end_offset = current_pass.clean_offset
+    for segment in current_pass.segments:
+        if segment.next_offset <= current_pass.clean_offset:
             continue
-        for header, batch in _batches(segment, pace, work.clean_offset):
+        for header, batch in _batches(segment, throttle, current_pass.clean_offset):
             if len(by_key) >= keys_max:
                 return LastOffsets(by_key, end_offset)
             with contextlib.suppress(DecodeError):  # `rewrite` counts it
@@ -224,7 +234,7 @@ def last_offsets(work: Pass, keys_max: int, pace: Pace) -> LastOffsets:
 
 
 class _File:
-    """The new file of a group while it is written."""
+    """Writes the compacted file for one group of segments."""
 
     def __init__(self, group: Sequence[Segment]) -> None:
         first = group[0]
@@ -233,9 +243,8 @@ class _File:
         self.temporary = self.segment.path.with_suffix(CLEANED)
         self._file = self.temporary.open("wb", buffering=_WRITE_BUFFER_BYTES)
 
-    def write(self, batch: bytes, pace: Pace) -> None:
-        """Add a batch at the end."""
-        pace.spend(len(batch))
+    def write(self, batch: bytes, throttle: Pace) -> None:
+        throttle.spend(len(batch))
         self._file.write(batch)
         self.segment.note(parse_header(batch))
 
@@ -247,81 +256,89 @@ class _File:
         self.segment.synced_size = self.segment.size
 
     def abandon(self) -> None:
-        """Close and remove; the error that led here is the caller's."""
+        """Close and delete the file. The caller reports the error that caused this."""
         with contextlib.suppress(OSError):
             self._file.close()
         self.temporary.unlink(missing_ok=True)
         self.segment.seal_path.unlink(missing_ok=True)
 
 
-def rewrite(work: Pass, group: list[Segment], last: LastOffsets, pace: Pace) -> Cleaned | None:
-    """Step 3 for one group; None when nothing of it would change. OSError (disk full) and DecodeError leave no file."""
-    file = _File(group)
+def rewrite(current_pass: Pass, group: list[Segment], offset_map: LastOffsets, throttle: Pace) -> Cleaned | None:
+    """Write the compacted file for one group. Return None if it would be the same as the existing file.
+
+    On OSError (such as a full disk) or DecodeError, no file is left behind.
+    """
+    writer = _File(group)
     try:
-        changed = _copy(work, group, last, file, pace)
+        changed = _copy(current_pass, group, offset_map, writer, throttle)
         if not changed and len(group) == 1:
-            file.abandon()
+            writer.abandon()
             return None
-        file.finish()
-        _store_seal(file.segment, group[-1])
-        sync_folder(file.segment.path.parent)
+        writer.finish()
+        _store_seal(writer.segment, group[-1])
+        sync_folder(writer.segment.path.parent)
     except BaseException:
-        file.abandon()
+        writer.abandon()
         raise
     crash_point("log.compaction.written")
-    work.counts.bytes_removed += sum(segment.size for segment in group) - file.segment.size
-    file.segment.drop_index()
-    return Cleaned(segment=file.segment, temporary=file.temporary, old=group)
+    current_pass.counts.bytes_removed += sum(segment.size for segment in group) - writer.segment.size
+    writer.segment.drop_index()
+    return Cleaned(segment=writer.segment, temporary=writer.temporary, old=group)
 
 
-def _copy(work: Pass, group: list[Segment], last: LastOffsets, file: _File, pace: Pace) -> bool:
-    """Write what stays of the group; whether anything differs."""
+def _copy(current_pass: Pass, group: list[Segment], offset_map: LastOffsets, writer: _File, throttle: Pace) -> bool:
+    """Write the retained batches of the group, and return True if any batch changed."""
     changed = False
     dropped: Header | None = None
     for segment in group:
-        for header, batch in _batches(segment, pace):
-            left = batch if header.base_offset >= last.end_offset else _filtered(work, header, batch, last)
-            if not left and header.base_offset in work.remembered:
-                left = empty_batch(header)
-            if left:
-                file.write(left, pace)
-            dropped = None if left else header
-            changed = changed or left != batch
+        for header, batch in _batches(segment, throttle):
+            retained = (
+                batch
+                if header.base_offset >= offset_map.end_offset
+                else _filtered(current_pass, header, batch, offset_map)
+            )
+            if not retained and header.base_offset in current_pass.remembered:
+                retained = empty_batch(header)
+            if retained:
+                writer.write(retained, throttle)
+            dropped = None if retained else header
+            changed = changed or retained != batch
     if dropped is not None:
-        left = empty_batch(dropped)
-        file.write(left, pace)
-    if file.segment.next_offset != group[-1].next_offset:
-        message = f"{file.temporary} ends at {file.segment.next_offset}, not at {group[-1].next_offset}"
+        retained = empty_batch(dropped)
+        writer.write(retained, throttle)
+    if writer.segment.next_offset != group[-1].next_offset:
+        message = f"{writer.temporary} ends at {writer.segment.next_offset}, not at {group[-1].next_offset}"
         raise DecodeError(message)
     return changed
 
 
-def _filtered(work: Pass, header: Header, batch: bytes, last: LastOffsets) -> bytes:
-    """What stays of one batch."""
+def _filtered(current_pass: Pass, header: Header, batch: bytes, offset_map: LastOffsets) -> bytes:
+    """Return the batch without its superseded records, or b"" if no record remains."""
     if not header.records:
         return b""
-    unknown = work.counts.batches_undecodable > 0
+    after_undecodable = current_pass.counts.batches_undecodable > 0
     try:
-        kept = filter_batch(
+        filtered = filter_batch(
             header,
             batch,
-            last.keeps,
-            horizon_ms=0 if unknown else work.now_ms + work.delete_retention_ms,
-            now_ms=0 if unknown else work.now_ms,
+            offset_map.keeps,
+            horizon_ms=0 if after_undecodable else current_pass.now_ms + current_pass.delete_retention_ms,
+            now_ms=0 if after_undecodable else current_pass.now_ms,
         )
     except DecodeError:
-        work.counts.batches_undecodable += 1
+        current_pass.counts.batches_undecodable += 1
         return batch
-    work.counts.records_removed += header.records - kept.records
-    work.note_horizon(kept.horizon_ms)
-    return kept.batch
+    current_pass.counts.records_removed += header.records - filtered.records
+    current_pass.note_horizon(filtered.horizon_ms)
+    return filtered.batch
 
 
 def _store_seal(segment: Segment, last: Segment) -> None:
-    """The new file's seal, with the producers as of the end of the group; none where that end has none to rely on.
+    """Write the new file's summary, with the producer table from the summary of `last`, the group's last segment.
 
-    Synced, since after deletions it may be all that is known of some producers.
+    Write nothing if `last` has no complete summary. The file is synced, because after deletions it may be the only
+    trace of some producers.
     """
-    seal = load_seal(last.seal_path, last.base_offset, last.size)
-    if seal is not None and seal.size == last.size:
-        store_seal(segment.seal_path, segment.seal(seal.producers), sync=True)
+    summary = load_seal(last.seal_path, last.base_offset, last.size)
+    if summary is not None and summary.size == last.size:
+        store_seal(segment.seal_path, segment.seal(summary.producers), sync=True)

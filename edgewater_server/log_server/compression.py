@@ -1,14 +1,12 @@
-"""The four compressions of record batches, for who has to look into one: compaction, and appends to compacted topics.
+"""Compress and decompress record batches, for compaction and for checking the keys of appends to compacted topics.
 
-gzip is the standard library's; snappy, lz4 and zstd are Arrow's codecs, which are loaded with the first batch that
-needs them (about 40 MB of memory; a log whose compacted topics are uncompressed or gzip never loads them).
+gzip comes from the standard library. snappy, lz4 and zstd come from pyarrow, which costs about 40 MB of memory and is
+imported only when a batch needs it.
 
-What clients write is read: snappy with and without Xerial's framing, any LZ4 frame. What is written is what all of them
-read: Xerial's framing in blocks of 32 KiB, LZ4 frames of independent blocks (the Java client takes no others).
-Sources: the snappy-java README (https://github.com/xerial/snappy-java), the LZ4 frame format
-(https://github.com/lz4/lz4/blob/dev/doc/lz4_Frame_format.md).
-
-**Delivery**: what cannot be decoded is an error, never a guess. **Bounds**: at most `bytes_max` come out of `unpack`.
+Decompression accepts everything that clients write: snappy with or without Xerial framing, and any LZ4 frame.
+Compression writes what every client can read: Xerial framing with 32 KiB blocks, and LZ4 frames with independent blocks
+(the Java client accepts no others). See https://github.com/xerial/snappy-java and
+https://github.com/lz4/lz4/blob/dev/doc/lz4_Frame_format.md.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from edgewater.errors import DecodeError
 __all__ = ["CODECS", "MissingCodecError", "pack", "unpack"]
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
-"""By their number in a batch's attributes."""
+"""Codec names, indexed by their number in a batch's attributes."""
 _NONE, _GZIP, _SNAPPY, _LZ4, _ZSTD = range(5)
 _GZIP_WINDOW = 31
 _XERIAL_MAGIC = b"\x82SNAPPY\x00"
@@ -55,54 +53,58 @@ def _codec(name: str) -> Any:
 
 
 def unpack(codec: int, data: bytes, bytes_max: int) -> bytes:
-    """The records' bytes. DecodeError when they are damaged or more than `bytes_max`, MissingCodecError without it."""
+    """Decompress `data`.
+
+    Raise DecodeError if it is corrupt or expands to more than `bytes_max`, and MissingCodecError if the codec is not
+    installed.
+    """
     if codec == _NONE:
         return data
     try:
         if codec == _GZIP:
-            found = _gunzip(data, bytes_max)
+            payload = _gunzip(data, bytes_max)
         elif codec == _SNAPPY:
-            found = _unsnappy(data, bytes_max)
+            payload = _unsnappy(data, bytes_max)
         elif codec in {_LZ4, _ZSTD}:
             pa = _arrow()
             with pa.CompressedInputStream(pa.BufferReader(data), CODECS[codec]) as stream:
-                found = stream.read(bytes_max + 1)
+                payload = stream.read(bytes_max + 1)
         else:
             raise DecodeError(f"there is no compression type {codec}")
     except (zlib.error, OSError, ValueError, struct.error) as error:
         raise DecodeError(f"records cannot be decompressed as {CODECS[codec]}: {error}") from None
-    if len(found) > bytes_max:
+    if len(payload) > bytes_max:
         raise DecodeError(f"records decompress to more than {bytes_max} bytes")
-    return found
+    return payload
 
 
 def _gunzip(data: bytes, bytes_max: int) -> bytes:
     stream = zlib.decompressobj(_GZIP_WINDOW)
-    found = stream.decompress(data, bytes_max + 1)
-    if len(found) <= bytes_max and not stream.eof:
+    payload = stream.decompress(data, bytes_max + 1)
+    if len(payload) <= bytes_max and not stream.eof:
         raise DecodeError("gzip data ends early")
-    return found
+    return payload
 
 
 def _unsnappy(data: bytes, bytes_max: int) -> bytes:
     if not data.startswith(_XERIAL_MAGIC):
         return _snappy_block(data, bytes_max)
     parts: list[bytes] = []
-    position, left = len(_XERIAL_HEADER), bytes_max
+    position, remaining = len(_XERIAL_HEADER), bytes_max
     while position < len(data):
         (length,) = struct.unpack_from(">I", data, position)
         position += 4
         block = data[position : position + length]
         if len(block) < length:
             raise DecodeError("snappy data ends early")
-        parts.append(_snappy_block(block, left))
-        left -= len(parts[-1])
+        parts.append(_snappy_block(block, remaining))
+        remaining -= len(parts[-1])
         position += length
     return b"".join(parts)
 
 
 def _snappy_block(block: bytes, bytes_max: int) -> bytes:
-    """A raw snappy block: it begins with its length as a varint, so nothing is unpacked that is too long."""
+    """Decompress a raw snappy block. Its length prefix is checked first, so an oversized block is never expanded."""
     length = 0
     for count, byte in enumerate(block[:5]):
         length |= (byte & 0x7F) << (7 * count)
@@ -112,12 +114,12 @@ def _snappy_block(block: bytes, bytes_max: int) -> bytes:
         raise DecodeError("snappy block without a length")
     if length > bytes_max:
         raise DecodeError(f"records decompress to more than {bytes_max} bytes")
-    found: bytes = _codec("snappy").decompress(block, decompressed_size=length, asbytes=True)
-    return found
+    payload: bytes = _codec("snappy").decompress(block, decompressed_size=length, asbytes=True)
+    return payload
 
 
 def pack(codec: int, data: bytes) -> bytes:
-    """`data` compressed; MissingCodecError without the library."""
+    """Compress `data`. Raise MissingCodecError if the codec is not installed."""
     if codec == _GZIP:
         return gzip.compress(data, 6, mtime=0)
     if codec == _SNAPPY:
@@ -134,8 +136,8 @@ def pack(codec: int, data: bytes) -> bytes:
 
 
 def _compressed(name: str, data: bytes) -> bytes:
-    found: bytes = _codec(name).compress(data, asbytes=True)
-    return found
+    compressed: bytes = _codec(name).compress(data, asbytes=True)
+    return compressed
 
 
 def _pack_lz4(data: bytes) -> bytes:

@@ -1,16 +1,20 @@
-"""One client connection: frames in, answers out, in the order of the requests.
+"""One client connection: read request frames, dispatch them, and write the responses in request order.
 
-As in Apache Kafka, requests of one connection are handled one after the other, with one exception: produce requests
-follow each other without waiting for their syncs, so that one round of syncs covers many.
+As in Apache Kafka, a connection's requests are handled one at a time. Produce requests are the exception: they are
+pipelined without waiting for their syncs, so that one group commit covers many. After any other request, the connection
+yields to the event loop. Malformed input closes this connection only.
 
-**Delivery**: an answer is written after its request was handled to the end; a connection that breaks leaves what was
-appended in the log (an idempotent producer sends again and is told the first offset).
-**Bounds**: a frame is read only after its length was found within request_bytes_max (OTHER_BYTES_MAX for requests that
-carry no records, FIRST_BYTES_MAX for the first one of these); at most in_flight_max produce requests, or one other
-request, are under way, and while the client does not read its answers nothing more of it is handled; nor, but for
-produce requests, while too much is unsent to all clients. After one request that is not a produce request other
-connections have their turn. Bytes that are no request close the connection, and
-only that. What connections share, and when they are closed for being slow: `connections.py`.
+Guarantees: a response is written only after its request has been fully handled. If the connection breaks, appended
+batches stay in the log; an idempotent producer retries and receives the original offset.
+
+Limits:
+- A frame is read only if its length is within request_bytes_max. Requests other than Produce are also limited to
+  OTHER_BYTES_MAX, and to FIRST_BYTES_MAX until the client has sent a valid request.
+- At most in_flight_max produce requests, or one other request, are in flight.
+- No request is handled while the client is not reading its responses.
+- Only produce requests are handled while the shared budget for unsent responses is used up.
+
+`connection_pool.py` has the shared budgets and the timeouts for slow clients.
 """
 
 from __future__ import annotations
@@ -44,17 +48,17 @@ OTHER_BYTES_MAX = 4 * 1024 * 1024
 WRITE_BUFFER_BYTES = 64 * 1024
 
 
-def _result(answer: Answer | asyncio.Future[Answer]) -> Answer:
-    """The answer itself; None while, or when, there is none."""
-    if not isinstance(answer, asyncio.Future):
-        return answer
-    if not answer.done() or answer.cancelled() or answer.exception() is not None:
+def _result(response: Answer | asyncio.Future[Answer]) -> Answer:
+    """Return the response, or None if its future is pending, was cancelled or failed."""
+    if not isinstance(response, asyncio.Future):
+        return response
+    if not response.done() or response.cancelled() or response.exception() is not None:
         return None
-    return answer.result()
+    return response.result()
 
 
 class Connection(asyncio.BufferedProtocol):
-    """See the module."""
+    """The asyncio protocol that serves one Kafka client."""
 
     def __init__(self, broker: Broker, connections: Connections) -> None:
         self._broker = broker
@@ -72,76 +76,75 @@ class Connection(asyncio.BufferedProtocol):
         self._turn_due = False
         self._unsent = 0
         self._bytes_out = 0
-        self._in, self._out = Pace(), Pace()
+        self._in = Pace()
+        self._out = Pace()
         self._last_s = broker.loop.time()
 
     # --- transport ------------------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Refuse the connection when there are too many."""
+        """Register the connection, or reject it if connections_max are already open."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         peer = transport.get_extra_info("peername")
         self._host = f"/{peer[0]}" if peer else ""
         self._peer = f"{peer[0]}:{peer[1]}" if peer else "an unknown address"
-        most = self._broker.settings.connections_max
-        if len(self._connections.open) >= most:
-            self.end(Kind.REFUSED, f"refused: connections_max of {most} are open")
+        limit = self._broker.settings.connections_max
+        if len(self._connections.open) >= limit:
+            self.end(Kind.REFUSED, f"refused: connections_max of {limit} are open")
             return
         transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
         find_dead_peers(transport.get_extra_info("socket"))
         self._connections.open.add(self)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Give up what is under way for this client, and give back what it holds."""
+        """Cancel the pending requests, and release this connection's share of the memory budgets."""
         if error is not None:
             _LOG.debug("connection from %s broke: %s", self._peer, error)
         self._transport = None
         self._connections.open.discard(self)
         pending, self._pending = self._pending, deque()
-        for _, answer in pending:
-            if isinstance(answer, asyncio.Future) and not answer.done():
-                answer.cancel()
-            elif isinstance(found := _result(answer), Large):
-                self._connections.unsent.give(found.bytes)
+        for _, response in pending:
+            if isinstance(response, asyncio.Future) and not response.done():
+                response.cancel()
+            elif isinstance(ready := _result(response), Large):
+                self._connections.unsent.give(ready.bytes)
         self._connections.forget(self._woken)
         self._frames.drop()
         self._count_unsent(0)
 
     def pause_writing(self) -> None:
-        """The client does not read its answers."""
+        """Stop handling requests, because the client is not reading its responses."""
         self._writable = False
         if self._transport is not None:
             self._count_unsent(self._transport.get_write_buffer_size())
 
     def resume_writing(self) -> None:
-        """The client reads again."""
+        """Write the pending responses and resume handling requests."""
         self._writable = True
         self._count_unsent(0)
         self._flush()
         self._handle_frames()
 
-    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - given by asyncio, our frames know better
-        """Where the next bytes go."""
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - required by asyncio's signature
         return self._frames.space()
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes have come."""
         self._frames.received(nbytes)
         self._handle_frames()
         self._frames.keep()
 
     def eof_received(self) -> None:
-        """The client is gone, and with it who would read an answer."""
+        """Close the connection, because the client will not read any more responses."""
         self.close()
 
     def close(self) -> None:
-        """End the connection without sending what is left."""
+        """Abort the connection and discard unsent data."""
         if self._transport is not None:
             self._transport.abort()
 
     def end(self, kind: Kind | None, reason: str) -> None:
-        """Close it for a reason; `kind` None for one that nobody is to blame for."""
+        """Close the connection and log `reason`. `kind` is the violation to count, or None for an idle timeout."""
         if kind is None:
             self._connections.idle_closed += 1
             _LOG.debug("connection from %s %s", self._peer, reason)
@@ -149,15 +152,18 @@ class Connection(asyncio.BufferedProtocol):
             self._connections.complain(kind, f"connection from {self._peer} {reason}", self._broker.loop.time())
         self.close()
 
-    # --- slowness -------------------------------------------------------------------------------------------------
+    # --- slow clients ---------------------------------------------------------------------------------------------
 
     @property
     def holds_room(self) -> bool:
-        """Whether it holds room that others may wait for."""
+        """Whether this connection uses part of a shared memory budget."""
         return self._unsent > 0 or self._frames.held > 0
 
     def overdue(self, now_s: float, stall_s: float, idle_s: float) -> tuple[Kind | None, str] | None:
-        """Why to close it now, with the kind of complaint; None to leave it open. Times in seconds of the loop."""
+        """Return the violation kind and the reason if the connection has timed out, otherwise None.
+
+        The kind is None for an idle timeout. `now_s` is the event loop's time.
+        """
         transport = self._transport
         if transport is None:
             return None
@@ -166,7 +172,7 @@ class Connection(asyncio.BufferedProtocol):
         if not unread:
             self._out.rest()
         elif self._out.is_late(now_s, stall_s, task=0, moved=self._bytes_out - unread):
-            return Kind.STALLED, f"closed: it left {unread} bytes of its answers unread for {stall_s:.1f} s"
+            return Kind.STALLED, f"closed: it left {unread} bytes of responses unread for {stall_s:.1f} s"
         frames = self._frames
         if not (frames.is_part and self._reading):
             self._in.rest()
@@ -181,10 +187,10 @@ class Connection(asyncio.BufferedProtocol):
     # --- frames ---------------------------------------------------------------------------------------------------
 
     def _bytes_allowed(self, key: int) -> int:
-        most = min(self._broker.settings.request_bytes_max, self._frames.room.bytes_max)
+        limit = min(self._broker.settings.request_bytes_max, self._frames.room.bytes_max)
         if key == PRODUCE_KEY:
-            return most
-        return min(most, OTHER_BYTES_MAX if self._proven else FIRST_BYTES_MAX)
+            return limit
+        return min(limit, OTHER_BYTES_MAX if self._proven else FIRST_BYTES_MAX)
 
     def _handle_frames(self) -> None:
         if self._handling or self._turn_due or self._transport is None:
@@ -209,7 +215,7 @@ class Connection(asyncio.BufferedProtocol):
         self._steer_reading()
 
     def _woken(self) -> None:
-        """Go on when others had their turn."""
+        """Continue handling frames after other connections have had a turn."""
         if not self._turn_due:
             self._turn_due = True
             self._broker.loop.call_soon(self._next_turn)
@@ -219,26 +225,26 @@ class Connection(asyncio.BufferedProtocol):
         self._handle_frames()
 
     def _admits(self, key: int) -> bool:
-        """Whether a request of this kind may be handled now."""
+        """Return True if a request with this API key may be handled now."""
         if key != PRODUCE_KEY and not self._connections.unsent.left:
             self._connections.unsent.waiters[self._woken] = None
             return False
         if not self._pending:
             return self._writable
-        few = len(self._pending) < self._broker.settings.in_flight_max
-        return key == PRODUCE_KEY and not self._serial and few and self._writable
+        below_limit = len(self._pending) < self._broker.settings.in_flight_max
+        return key == PRODUCE_KEY and not self._serial and below_limit and self._writable
 
     def _steer_reading(self) -> None:
-        """Stop reading while there is no room for more bytes."""
+        """Pause reading while the frame buffer is full, and resume when it has space."""
         if self._transport is None or self._transport.is_closing():
             return
         if self._frames.waits_for_room:
             self._frames.room.waiters[self._woken] = None
-        wanted = not self._frames.is_full
-        if wanted and not self._reading:
+        should_read = not self._frames.is_full
+        if should_read and not self._reading:
             self._reading = True
             self._transport.resume_reading()
-        elif not wanted and self._reading:
+        elif not should_read and self._reading:
             self._reading = False
             self._transport.pause_reading()
 
@@ -250,35 +256,35 @@ class Connection(asyncio.BufferedProtocol):
         try:
             request = decode_request(frame, self._host)
             self._prove()
-            answer = HANDLERS[request.key](self._broker, request)
+            response = HANDLERS[request.key](self._broker, request)
         except UnsupportedRequestError as error:
             if error.key != API_VERSIONS_KEY:
                 raise
             # An unknown version of ApiVersions is answered in version 0, so that the client can ask again (KIP-511).
             self._prove()
             request = Request(error.key, 0, error.correlation_id, "", self._host, None)
-            answer = api_versions(self._broker, None, Code.UNSUPPORTED_VERSION)
+            response = api_versions(self._broker, None, Code.UNSUPPORTED_VERSION)
         except DecodeError:
             raise
-        except Exception as error:  # noqa: BLE001 - what one client asks for must not end in what others are served by
+        except Exception as error:  # noqa: BLE001 - one client's request must not take the server down
             self._failed(error)
             return
-        if answer is None:
+        if response is None:
             return
-        if isawaitable(answer):
-            answer = self._follow(answer)
+        if isawaitable(response):
+            response = self._follow(response)
         self._serial = request.key != PRODUCE_KEY
-        self._pending.append((request, answer))
+        self._pending.append((request, response))
         self._flush()
 
     def _prove(self) -> None:
-        """A request that the log knows has come: more is believed from here on."""
+        """Apply the regular size limits and memory budget, now that the client has sent a valid request."""
         if not self._proven:
             self._proven = True
             self._frames.room = self._connections.incoming
 
-    def _follow(self, answer: Awaitable[Answer]) -> asyncio.Future[Answer]:
-        future = asyncio.ensure_future(answer, loop=self._broker.loop)
+    def _follow(self, response: Awaitable[Answer]) -> asyncio.Future[Answer]:
+        future = asyncio.ensure_future(response, loop=self._broker.loop)
         if not future.done():
             future.add_done_callback(self._answered)
         return future
@@ -294,7 +300,7 @@ class Connection(asyncio.BufferedProtocol):
         self._handle_frames()
 
     def _failed(self, error: BaseException) -> None:
-        """No answer can be given; where that is a mistake of the log, its place is told."""
+        """Close the connection after a handler failed. For an unexpected exception, also log its file and line."""
         if not isinstance(error, (ProtocolError, sqlite3.Error)):
             _LOG.debug("a request from %s failed", self._peer, exc_info=error)
             where = traceback.extract_tb(error.__traceback__)[-1]
@@ -303,23 +309,23 @@ class Connection(asyncio.BufferedProtocol):
             self.end(Kind.FAILED, f"closed: {error}")
 
     def _flush(self) -> None:
-        """Write the answers whose turn it is."""
+        """Write the responses that are ready, in request order."""
         while self._pending and self._transport is not None and self._writable:
-            request, answer = self._pending[0]
-            answer = _result(answer)
-            if answer is None:
+            request, response = self._pending[0]
+            response = _result(response)
+            if response is None:
                 return
             self._pending.popleft()
-            if isinstance(answer, Large):
-                self._connections.unsent.give(answer.bytes)
-                answer = answer.response
-            data = encode_response(request, answer)
+            if isinstance(response, Large):
+                self._connections.unsent.give(response.bytes)
+                response = response.response
+            data = encode_response(request, response)
             self._bytes_out += len(data)
             self._last_s = self._broker.loop.time()
             self._transport.write(memoryview(data))
 
     def _count_unsent(self, size: int) -> None:
-        """So much is written for the client and not taken by it."""
+        """Record that `size` bytes are buffered for this client, and adjust the shared budget."""
         before, self._unsent = self._unsent, size
         if size > before:
             self._connections.unsent.hold(size - before)

@@ -1,10 +1,15 @@
-"""All client connections: how many there may be, the room that they share, and which of them are closed by the log.
+"""The set of client connections, their shared memory budgets, and the timeouts for slow and idle clients.
 
-**Delivery**: a connection that is closed takes nothing with it that was acknowledged. **Bounds**: connections_max;
-`incoming_bytes_max` of large requests that are coming in, and UNPROVEN_PART of that for connections that have not yet
-sent a request that the log knows; `unsent_bytes_max` of answers that clients have not taken. One that does not send
-or take PACE_BYTES in client_stall_ms is closed - after PRESSED_STALL_S already while others wait for the room that it
-holds -, and one without requests in connections_idle_ms.
+Closing a connection never loses acknowledged data.
+
+Limits:
+- At most connections_max connections are open.
+- Large requests that are being received share incoming_bytes_max. Connections that have not yet sent a valid request
+  share a separate budget, which is that size divided by UNVALIDATED_BUDGET_DIVISOR.
+- Responses that clients have not read share unsent_bytes_max.
+- A client that transfers less than MIN_PROGRESS_BYTES in client_stall_ms is disconnected. The timeout drops to
+  CONTENDED_STALL_S if the client holds part of a budget while a budget is exhausted or has waiters.
+- A client that sends no request for connections_idle_ms is disconnected.
 """
 
 from __future__ import annotations
@@ -27,29 +32,29 @@ PRESSED_STALL_S = 1.0
 
 
 class Client(Protocol):
-    """What is asked of a connection here."""
+    """The interface that the pool needs from a connection."""
 
     @property
     def holds_room(self) -> bool:
-        """Whether it holds shared room."""
+        """Whether the connection uses part of a shared memory budget."""
         ...
 
     def overdue(self, now_s: float, stall_s: float, idle_s: float) -> tuple[Kind | None, str] | None:
-        """Why it is to be closed now; None to leave it open."""
+        """Return the violation kind and the reason if the connection has timed out, otherwise None."""
         ...
 
     def end(self, kind: Kind | None, reason: str) -> None:
-        """Close it, and count it as `kind`."""
+        """Close the connection, and count a violation of `kind`."""
         ...
 
     def close(self) -> None:
-        """Close it."""
+        """Close the connection."""
         ...
 
 
 @dataclass(eq=False)
 class Connections:
-    """See the module."""
+    """The open connections and the state that they share."""
 
     settings: LogSettings
     open: set[Client] = field(default_factory=set)
@@ -57,7 +62,7 @@ class Connections:
     idle_closed: int = 0
     complaints: Complaints = field(default_factory=Complaints)
     shared: memoryview = field(default_factory=lambda: memoryview(bytearray(BACKLOG_BYTES)))
-    """Where every connection reads into; see `request_frames.py`."""
+    """The read buffer that all connections use; see `request_frames.py`."""
 
     def __post_init__(self) -> None:
         self.incoming = Room(self.settings.incoming_bytes_max)
@@ -66,24 +71,24 @@ class Connections:
         self._rooms = (self.incoming, self.unproven, self.unsent)
 
     def forget(self, waiter: Callable[[], None]) -> None:
-        """It waits for no room any more."""
-        for room in self._rooms:
-            room.waiters.pop(waiter, None)
+        """Stop `waiter` from waiting for any budget."""
+        for budget in self._rooms:
+            budget.waiters.pop(waiter, None)
 
     def complain(self, kind: Kind, message: str, now_s: float) -> None:
-        """Count it, and log it unless there were many."""
+        """Count a violation and log `message`, subject to the rate limit."""
         if self.complaints.add(kind, now_s):
             _LOG.warning("%s", message)
 
     def sweep(self, now_s: float) -> None:
-        """Close who is overdue; to be called about twice a second."""
+        """Close the connections that have timed out. Call this about twice a second."""
         settings = self.settings
         stall_s, idle_s = settings.client_stall_ms / 1000, settings.connections_idle_ms / 1000
-        pressed = any(room.waiters or not room.left for room in self._rooms)
-        pressed_s = min(stall_s, PRESSED_STALL_S)
+        contended = any(budget.waiters or not budget.left for budget in self._rooms)
+        contended_stall_s = min(stall_s, PRESSED_STALL_S)
         for client in list(self.open):
-            overdue = client.overdue(now_s, pressed_s if pressed and client.holds_room else stall_s, idle_s)
-            if overdue is not None:
-                client.end(*overdue)
+            timeout = client.overdue(now_s, contended_stall_s if contended and client.holds_room else stall_s, idle_s)
+            if timeout is not None:
+                client.end(*timeout)
         for line in self.complaints.unsaid(now_s):
             _LOG.warning("%s", line)

@@ -1,15 +1,18 @@
-"""One consumer group: the classic group protocol as a state machine. Pure: time and member ids come as arguments.
+"""One consumer group, as a state machine for Kafka's classic group protocol.
 
     Empty -> PreparingRebalance -> CompletingRebalance -> Stable -> PreparingRebalance ... -> Empty
 
-A request that cannot be answered at once is kept as a ticket, a number that the caller chose; each method returns the
-tickets it answers now, with their replies. Follows Apache Kafka's GroupCoordinator of the classic protocol, static
-membership (KIP-345) included: a member with an instance id that comes back under a new member id takes its old place in
-a stable group without a rebalance, and whoever still uses the old member id is fenced.
+The module does no I/O: the time and new member ids are arguments. A request that cannot be answered yet is remembered
+by its ticket, a number that the caller chooses. Methods return the (ticket, reply) pairs that are now ready.
 
-**Delivery**: nothing here survives the process; members find out by UNKNOWN_MEMBER_ID and join again. Committed
-offsets are kept elsewhere. **Bounds**: members per group; a rebalance lasts at most its members' longest rebalance
-timeout.
+The behaviour follows Apache Kafka's GroupCoordinator, including static membership (KIP-345). A static member that
+returns with a new member id takes its old place in a stable group without a rebalance, and its old member id is fenced.
+
+Membership does not survive a restart: members receive UNKNOWN_MEMBER_ID and join again. Committed offsets are stored by
+`catalog.py`.
+
+Limits: a group has at most `members_max` members. A rebalance lasts at most as long as the longest rebalance timeout of
+its members.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ __all__ = ["Group", "JoinReply", "Joining", "Member", "Replies", "State", "SyncR
 
 @dataclass
 class Group:
-    """One group. `initial_delay_s`: how long an empty group waits for more members before its first generation."""
+    """A consumer group. An empty group waits `initial_delay_s` for more members before its first generation."""
 
     name: str
     initial_delay_s: float
@@ -37,7 +40,7 @@ class Group:
     leader: str = ""
     members: dict[str, Member] = field(default_factory=dict)
     invited: dict[str, float] = field(default_factory=dict)
-    """Member ids given out with MEMBER_ID_REQUIRED, until when they may join."""
+    """Member ids that were handed out with MEMBER_ID_REQUIRED, and the deadline by which each must join."""
     _statics: dict[str, str] = field(default_factory=dict)
     _rebalance_until_s: float = 0.0
     _rebalance_not_before_s: float = 0.0
@@ -45,17 +48,17 @@ class Group:
     # --- requests -------------------------------------------------------------------------------------------------
 
     def invite(self, member_id: str, session_timeout_s: float, now_s: float) -> JoinReply:
-        """Answer a first join without a member id: come back with this one (KIP-394)."""
+        """Reply to a first join with MEMBER_ID_REQUIRED and the id with which to join again (KIP-394)."""
         if len(self.members) + len(self.invited) >= self.members_max:
             return JoinReply(code=Code.GROUP_MAX_SIZE_REACHED)
         self.invited[member_id] = now_s + session_timeout_s
         return JoinReply(code=Code.MEMBER_ID_REQUIRED, member_id=member_id)
 
     def join(self, ticket: int, joining: Joining, new_member_id: str, now_s: float) -> Replies:
-        """JoinGroup. A member without an id gets `new_member_id`, a returning static one takes its place with it."""
-        refusal = self._refuse_join(joining)
-        if refusal is not None:
-            return [(ticket, JoinReply(code=refusal, member_id=joining.member_id))]
+        """Handle JoinGroup. A member that has no id, including a returning static member, gets `new_member_id`."""
+        error_code = self._refuse_join(joining)
+        if error_code is not None:
+            return [(ticket, JoinReply(code=error_code, member_id=joining.member_id))]
         if joining.instance_id is not None and not joining.member_id and joining.instance_id in self._statics:
             return self._replace_static(ticket, renamed(joining, new_member_id), now_s)
         member = self.members.get(joining.member_id)
@@ -78,31 +81,31 @@ class Group:
             return code
         names = {name for name, _ in joining.protocols}
         replaced = self._statics.get(joining.instance_id or "", joining.member_id)
-        others = [each for each in self.members.values() if each.id not in {joining.member_id, replaced}]
+        others = [member for member in self.members.values() if member.id not in {joining.member_id, replaced}]
         if not joining.protocol_type or not names or (others and joining.protocol_type != self.protocol_type):
             return Code.INCONSISTENT_GROUP_PROTOCOL
-        if others and not names & set[str].intersection(*(each.protocol_names for each in others)):
+        if others and not names & set[str].intersection(*(member.protocol_names for member in others)):
             return Code.INCONSISTENT_GROUP_PROTOCOL
-        known = joining.member_id in self.members or joining.member_id in self.invited
-        known = known or (joining.instance_id is not None and joining.instance_id in self._statics)
-        if not known and len(self.members) + len(self.invited) >= self.members_max:
+        is_registered = joining.member_id in self.members or joining.member_id in self.invited
+        is_registered = is_registered or (joining.instance_id is not None and joining.instance_id in self._statics)
+        if not is_registered and len(self.members) + len(self.invited) >= self.members_max:
             return Code.GROUP_MAX_SIZE_REACHED
         return None
 
     def _add(self, ticket: int, joining: Joining, now_s: float) -> Replies:
         self.invited.pop(joining.member_id, None)
-        first = not self.members
+        is_first = not self.members
         self.protocol_type = joining.protocol_type
         member = Member(joining, now_s + joining.session_timeout_s, join_ticket=ticket)
         self.members[joining.member_id] = member
         if joining.instance_id is not None:
             self._statics[joining.instance_id] = joining.member_id
-        if first:
+        if is_first:
             self._rebalance_not_before_s = now_s + self.initial_delay_s
         return self._rebalance(now_s)
 
     def _replace_static(self, ticket: int, joining: Joining, now_s: float) -> Replies:
-        """The member with this instance id is back: same place, new member id, the old id fenced."""
+        """Give a returning static member its old place under a new member id, and fence the old id."""
         assert joining.instance_id is not None
         old = self.members.pop(self._statics[joining.instance_id])
         replies = self._answer_ticket(old, Code.FENCED_INSTANCE_ID)
@@ -113,7 +116,7 @@ class Group:
         if self.leader == old.id:
             self.leader = member.id
         if self.state is State.STABLE and self._choose_protocol() == self.protocol:
-            # Told the old leader's id, a returning leader does not assign again, and gets its old assignment.
+            # Report the old leader id, so that a returning leader keeps its assignment instead of computing new ones.
             reply = JoinReply(
                 code=Code.NONE,
                 member_id=member.id,
@@ -135,7 +138,7 @@ class Group:
         given: dict[str, bytes],
         now_s: float,
     ) -> Replies:
-        """SyncGroup; `given` are the leader's assignments by member id."""
+        """Handle SyncGroup. `given` holds the leader's assignments, keyed by member id."""
         code = self.check_member(member_id, instance_id)
         if code is Code.NONE and generation != self.generation:
             code = Code.ILLEGAL_GENERATION
@@ -152,16 +155,16 @@ class Group:
         if member_id != self.leader:
             return replies
         self.state = State.STABLE
-        for each in self.members.values():
-            each.assignment = given.get(each.id, b"")
-            if each.sync_ticket is not None:
-                replies.append((each.sync_ticket, SyncReply(Code.NONE, each.assignment)))
-                each.sync_ticket = None
-                each.deadline_s = now_s + each.joining.session_timeout_s
+        for peer in self.members.values():
+            peer.assignment = given.get(peer.id, b"")
+            if peer.sync_ticket is not None:
+                replies.append((peer.sync_ticket, SyncReply(Code.NONE, peer.assignment)))
+                peer.sync_ticket = None
+                peer.deadline_s = now_s + peer.joining.session_timeout_s
         return replies
 
     def heartbeat(self, member_id: str, instance_id: str | None, generation: int, now_s: float) -> Code:
-        """Heartbeat: the member is alive; it learns whether it has to join again."""
+        """Extend the member's session. Return REBALANCE_IN_PROGRESS if it has to join again."""
         code = self.check_generation(member_id, instance_id, generation)
         if code is not Code.NONE:
             return code
@@ -170,7 +173,7 @@ class Group:
         return Code.REBALANCE_IN_PROGRESS if self.state is State.PREPARING else Code.NONE
 
     def leave(self, member_id: str, instance_id: str | None, now_s: float) -> tuple[Code, Replies]:
-        """LeaveGroup for one member, by member id, or by instance id alone."""
+        """Handle LeaveGroup for one member, identified by its member id or by its instance id alone."""
         if member_id in self.invited:
             del self.invited[member_id]
             return Code.NONE, []
@@ -182,7 +185,7 @@ class Group:
         return Code.NONE, self._remove([self.members[member_id]], now_s)
 
     def check_commit(self, member_id: str, instance_id: str | None, generation: int, now_s: float) -> Code:
-        """Whether this member may commit offsets now; without a member id only while the group is empty."""
+        """Return NONE if the member may commit offsets now. A commit without a member id needs an empty group."""
         if generation < 0 and not member_id and not self.members:
             return Code.NONE
         code = self.check_generation(member_id, instance_id, generation)
@@ -195,60 +198,60 @@ class Group:
         return Code.NONE
 
     def check_member(self, member_id: str, instance_id: str | None) -> Code:
-        """NONE for a member of the group; FENCED_INSTANCE_ID when another member id has its instance id."""
+        """Return NONE for a member, FENCED_INSTANCE_ID if its instance id was taken over, else UNKNOWN_MEMBER_ID."""
         if instance_id is not None and self._statics.get(instance_id, member_id) != member_id:
             return Code.FENCED_INSTANCE_ID
         return Code.NONE if member_id in self.members else Code.UNKNOWN_MEMBER_ID
 
     def check_generation(self, member_id: str, instance_id: str | None, generation: int) -> Code:
-        """As `check_member`, and ILLEGAL_GENERATION for another generation than the present one."""
+        """Check the member, and return ILLEGAL_GENERATION if `generation` is not the current one."""
         code = self.check_member(member_id, instance_id)
         return Code.ILLEGAL_GENERATION if code is Code.NONE and generation != self.generation else code
 
     def subscribed(self) -> set[str] | None:
-        """Topics that members read, or None when one of them does not say so as consumers do."""
+        """Return the topics that members subscribe to, or None if a member does not use the consumer protocol."""
         if self.protocol_type not in {"", "consumer"}:
             return None
         topics: set[str] = set()
         for member in self.members.values():
             for _, metadata in member.joining.protocols:
-                named = subscription(metadata)
-                if named is None:
+                member_topics = subscription(metadata)
+                if member_topics is None:
                     return None
-                topics |= named
+                topics |= member_topics
         return topics
 
     # --- time -----------------------------------------------------------------------------------------------------
 
     def tick(self, now_s: float) -> Replies:
-        """End sessions and rebalances that are over."""
+        """Expire sessions and rebalances whose deadlines have passed."""
         self.invited = {member_id: until_s for member_id, until_s in self.invited.items() if until_s > now_s}
         replies: Replies = []
-        ended = [each for each in self.members.values() if not each.waiting and each.deadline_s <= now_s]
-        if ended:
-            replies += self._remove(ended, now_s)
+        expired = [member for member in self.members.values() if not member.waiting and member.deadline_s <= now_s]
+        if expired:
+            replies += self._remove(expired, now_s)
         if self.state is State.COMPLETING and self._rebalance_until_s <= now_s:
-            silent = [each for each in self.members.values() if each.sync_ticket is None]
-            replies += self._remove(silent, now_s) if silent else self._rebalance(now_s)
+            unsynced = [member for member in self.members.values() if member.sync_ticket is None]
+            replies += self._remove(unsynced, now_s) if unsynced else self._rebalance(now_s)
         if self.state is State.PREPARING:
             replies += self._complete(now_s)
         return replies
 
     def next_deadline_s(self) -> float:
-        """When `tick` has to be called next; infinity when never."""
-        times = [each.deadline_s for each in self.members.values() if not each.waiting]
-        times += self.invited.values()
+        """Return the time at which `tick()` must next be called, or infinity."""
+        deadlines = [member.deadline_s for member in self.members.values() if not member.waiting]
+        deadlines += self.invited.values()
         if self.state in {State.PREPARING, State.COMPLETING}:
-            times.append(self._rebalance_until_s)
-        waiting = all(each.join_ticket is not None for each in self.members.values()) and not self.invited
-        if self.state is State.PREPARING and waiting:
-            times.append(self._rebalance_not_before_s)
-        return min(times, default=float("inf"))
+            deadlines.append(self._rebalance_until_s)
+        all_joined = all(member.join_ticket is not None for member in self.members.values()) and not self.invited
+        if self.state is State.PREPARING and all_joined:
+            deadlines.append(self._rebalance_not_before_s)
+        return min(deadlines, default=float("inf"))
 
     # --- rebalance ------------------------------------------------------------------------------------------------
 
     def _rebalance(self, now_s: float) -> Replies:
-        """Begin a rebalance, or go on with the one under way."""
+        """Start a rebalance, or continue the one in progress."""
         replies: Replies = []
         if self.state is not State.PREPARING:
             for member in self.members.values():
@@ -256,13 +259,13 @@ class Group:
                     replies.append((member.sync_ticket, SyncReply(Code.REBALANCE_IN_PROGRESS)))
                     member.sync_ticket = None
             self.state = State.PREPARING
-            longest_s = max(each.joining.rebalance_timeout_s for each in self.members.values())
+            longest_s = max(peer.joining.rebalance_timeout_s for peer in self.members.values())
             self._rebalance_until_s = now_s + longest_s
         return replies + self._complete(now_s)
 
     def _complete(self, now_s: float) -> Replies:
-        """End the rebalance if everybody is back or its time is over: next generation, answers to all who joined."""
-        missing = [each for each in self.members.values() if each.join_ticket is None]
+        """Start the next generation and send the join replies, if all members have joined or time is up."""
+        missing = [peer for peer in self.members.values() if peer.join_ticket is None]
         if self.state is not State.PREPARING or now_s < self._rebalance_not_before_s:
             return []
         if (missing or self.invited) and now_s < self._rebalance_until_s:
@@ -270,20 +273,20 @@ class Group:
         for member in missing:
             if member.joining.instance_id is None:
                 del self.members[member.id]
-        joined = [each for each in self.members.values() if each.join_ticket is not None]
+        joined = [peer for peer in self.members.values() if peer.join_ticket is not None]
         if not joined:
-            # Only static members are left, and none of them is back: their sessions decide when the group is empty.
+            # If only static members remain and none has rejoined, the group becomes empty when their sessions expire.
             if not self.members:
                 self._become_empty()
             else:
-                self._rebalance_until_s = max(now_s + 1.0, min(each.deadline_s for each in self.members.values()))
+                self._rebalance_until_s = max(now_s + 1.0, min(peer.deadline_s for peer in self.members.values()))
             return []
         self.generation += 1
         self.state = State.COMPLETING
         self.protocol = self._choose_protocol()
-        if self.leader not in {each.id for each in joined}:
+        if self.leader not in {peer.id for peer in joined}:
             self.leader = joined[0].id
-        self._rebalance_until_s = now_s + max(each.joining.rebalance_timeout_s for each in joined)
+        self._rebalance_until_s = now_s + max(peer.joining.rebalance_timeout_s for peer in joined)
         replies: Replies = []
         for member in joined:
             assert member.join_ticket is not None
@@ -293,12 +296,12 @@ class Group:
         return replies
 
     def _choose_protocol(self) -> str:
-        """The protocol that all support and most prefer; the first in order of names where two have as many votes."""
-        common = set[str].intersection(*(each.protocol_names for each in self.members.values()))
+        """Return the protocol that all members support and most prefer. A tie is broken alphabetically."""
+        common = set[str].intersection(*(member.protocol_names for member in self.members.values()))
         if not common:
             return ""
         votes = Counter(
-            next(name for name, _ in each.joining.protocols if name in common) for each in self.members.values()
+            next(name for name, _ in member.joining.protocols if name in common) for member in self.members.values()
         )
         return min(votes, key=lambda name: (-votes[name], name))
 
@@ -306,7 +309,7 @@ class Group:
         members: tuple[tuple[str, str | None, bytes], ...] = ()
         if member.id == self.leader:
             members = tuple(
-                (each.id, each.joining.instance_id, each.metadata(self.protocol)) for each in self.members.values()
+                (peer.id, peer.joining.instance_id, peer.metadata(self.protocol)) for peer in self.members.values()
             )
         return JoinReply(
             code=Code.NONE,
@@ -319,7 +322,7 @@ class Group:
 
     @staticmethod
     def _answer_ticket(member: Member, code: Code) -> Replies:
-        """Answer what the member still waits for: it has sent a newer request, or is out."""
+        """Reply with `code` to the member's pending requests, because it sent a newer one or was removed."""
         replies: Replies = []
         if member.join_ticket is not None:
             replies.append((member.join_ticket, JoinReply(code=code, member_id=member.id)))

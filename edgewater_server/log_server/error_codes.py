@@ -1,9 +1,7 @@
-"""Error codes of the Kafka protocol that this log answers with, and the error that carries one.
+"""The Kafka error codes that this server returns, and the exception that carries one.
 
-Source: the table "Error Codes" of the Apache Kafka protocol guide
-(https://kafka.apache.org/protocol#protocol_error_codes).
-
-**Delivery**: a code other than NONE never acknowledges anything. **Bounds**: codes are 16-bit integers.
+The codes are the 16-bit integers of https://kafka.apache.org/protocol#protocol_error_codes. Only NONE acknowledges a
+request.
 """
 
 from __future__ import annotations
@@ -16,7 +14,7 @@ __all__ = ["Code", "ProtocolError"]
 
 
 class Code(IntEnum):
-    """Only the codes this log uses; names as in the protocol guide."""
+    """The error codes that this server uses, named as in the protocol guide."""
 
     NONE = 0
     OFFSET_OUT_OF_RANGE = 1
@@ -59,7 +57,7 @@ class Code(IntEnum):
 
 
 class ProtocolError(RejectError):
-    """A request, or a part of it, that is answered with `code`; the text goes along where the protocol has room."""
+    """Rejects a request, or part of one, with `code`. The message is sent if the response has a field for it."""
 
     def __init__(self, code: Code, message: str) -> None:
         super().__init__(message)

@@ -1,14 +1,15 @@
-"""Group commit: a thread syncs, one round covers everything that was appended when it began.
+"""Group commit: a background thread syncs files, and one round covers everything appended before it started.
 
-    1. The event loop appends; the partition marks itself.
-    2. When no round is under way, the loop collects a job from each marked partition and hands them to the thread.
-    3. The thread syncs new names and files, of several partitions at once: so that the file system's journal commits
-       them together (measured on ext4: 8 files in 1-3 ms instead of 18-32 ms one after the other).
-    4. Back in the loop each partition moves its synced offset and calls its waiters; then the next round, if any.
+    1. The event loop appends a batch and marks the partition as dirty.
+    2. When no round is running, the loop collects a job from each dirty partition and passes them to the thread.
+    3. The thread syncs new directory entries and files. It syncs several partitions in parallel, so that the file
+       system's journal commits them together (measured on ext4: 8 files in 1-3 ms, against 18-32 ms in sequence).
+    4. Back in the loop, each partition advances its synced offset and calls its waiters. Then the next round starts.
 
-**Delivery**: acks=all is answered in step 4 only. A failed sync fails its partition for good; it is never tried again,
-because the kernel may have dropped the pages that it could not write.
-**Bounds**: one round at a time; a round has at most one job for each partition, SYNCS_AT_ONCE of which are under way.
+Guarantees: acks=all is acknowledged only in step 4. A failed sync fails its partition until a restart. It is never
+retried, because the kernel may have dropped the pages that it could not write.
+
+Limits: one round runs at a time. It has at most one job per partition, and runs SYNCS_AT_ONCE jobs in parallel.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ Results = list[OSError | None]
 
 @dataclass
 class SyncCounters:
-    """For the status file: how many rounds and files, and how long rounds take."""
+    """Sync statistics for the status file."""
 
     rounds: int = 0
     files: int = 0
@@ -45,7 +46,7 @@ class SyncCounters:
 
 
 def sync_job(job: SyncJob) -> OSError | None:
-    """Step 3 for one partition: None, or the error that stopped it."""
+    """Sync one partition's directory and files. Return the error, or None on success."""
     try:
         if job.directory is not None:
             crash_point("log.sync.before_names")
@@ -60,7 +61,7 @@ def sync_job(job: SyncJob) -> OSError | None:
 
 
 class Durability:
-    """The sync thread and its rounds; all methods belong to the event loop."""
+    """Schedules sync rounds and runs them in a thread. Call its methods only from the event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, sync: Callable[[SyncJob], OSError | None] = sync_job) -> None:
         self._loop = loop
@@ -82,10 +83,10 @@ class Durability:
                 try:
                     self._loop.call_soon_threadsafe(self._finish, results)
                 except RuntimeError:
-                    return  # the loop is closed: nobody waits for this round any more
+                    return  # The loop is closed, so nothing waits for this round.
 
     def mark(self, partition: Partition) -> None:
-        """`partition` has something to sync."""
+        """Include `partition` in the next round."""
         self._marked[partition] = None
         if not self._round and not self._scheduled:
             self._scheduled = True
@@ -93,8 +94,8 @@ class Durability:
 
     def _begin(self) -> None:
         self._scheduled = False
-        marked, self._marked = self._marked, {}
-        jobs = [job for partition in marked if (job := partition.begin_sync()) is not None]
+        dirty, self._marked = self._marked, {}
+        jobs = [job for partition in dirty if (job := partition.begin_sync()) is not None]
         if jobs:
             self._round, self._round_began_s = jobs, time.monotonic()
             self._queue.put(jobs)
@@ -117,23 +118,23 @@ class Durability:
             self._tell_idle()
 
     def _tell_idle(self) -> None:
-        idle, self._idle = self._idle, []
-        for future in idle:
+        waiters, self._idle = self._idle, []
+        for future in waiters:
             if not future.done():
                 future.set_result(None)
 
     @property
     def round_s(self) -> float:
-        """How long the present round has been under way, 0 when there is none."""
+        """The seconds since the current round started, or 0 if none is running."""
         return time.monotonic() - self._round_began_s if self._round else 0.0
 
     async def drain(self) -> None:
-        """Return once nothing is marked and no round is under way."""
+        """Wait until no partition is dirty and no round is running."""
         if self._marked or self._round or self._scheduled:
             future: asyncio.Future[None] = self._loop.create_future()
             self._idle.append(future)
             await future
 
     def stop(self) -> None:
-        """End the thread after the round under way."""
+        """Stop the thread after the current round."""
         self._queue.put(None)

@@ -1,8 +1,11 @@
-"""The group coordinator at its edge: groups by name, tickets as futures, one timer per group, offsets in their file.
+"""The group coordinator: connects the consumer group state machines to futures, timers and the offset store.
 
-**Delivery**: a commit that was answered survives a crash of the process. Members do not: after a restart of the log
-they join again. **Bounds**: groups_max groups, with those that have only commits, which end after IDLE_KEPT_S;
-group_members_max members in each; GROUPS_BYTES_MAX of metadata and assignments in all.
+Guarantees: an acknowledged commit survives a crash of the process. Membership does not, so members join again after a
+restart.
+
+Limits: there are at most groups_max groups, counting those that have only committed offsets; these expire after
+OFFSETS_RETENTION_S. A group has at most group_members_max members. Member metadata and assignments of all groups are
+limited to GROUPS_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -24,13 +27,15 @@ __all__ = ["Coordinator"]
 _LOG = logging.getLogger(__name__)
 GROUPS_BYTES_MAX = 64 * 1024 * 1024
 IDLE_KEPT_S = 7 * 24 * 3600
-"""How long commits outlive the last member, as Apache Kafka's offsets.retention.minutes. Only time in which the log
-runs counts: who comes back with it after a long stop finds its offsets."""
+"""How long offsets are kept after the last member leaves, like Apache Kafka's offsets.retention.minutes.
+
+Only time in which the server runs counts, so consumers still find their offsets after a long shutdown.
+"""
 IDLE_CHECK_S = 600
 
 
 class Coordinator:
-    """All consumer groups of the log; belongs to the event loop."""
+    """Manages all consumer groups. Use it only from the event loop."""
 
     def __init__(self, settings: LogSettings, offsets: Offsets, loop: asyncio.AbstractEventLoop) -> None:
         self._settings = settings
@@ -42,38 +47,44 @@ class Coordinator:
         self._waiting: dict[int, asyncio.Future[JoinReply | SyncReply]] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._used: set[str] = set()
-        """Groups that have committed since the last look for idle ones."""
+        """The groups that have committed since the last check for idle groups."""
         self._next_look = loop.call_later(IDLE_CHECK_S, self._look)
 
     @property
     def names(self) -> list[str]:
-        """Groups with members or with commits."""
+        """The names of the groups that have members or committed offsets."""
         return sorted(self._committed | self._groups.keys())
 
     def group(self, name: str) -> Group | None:
-        """The group, if it has members; its fields are for reading."""
+        """Return the group, or None if it has no members. Callers must not modify it."""
         return self._groups.get(name)
 
     def _check_name(self, name: str) -> None:
         if not name:
             raise ProtocolError(Code.INVALID_GROUP_ID, "a group needs a name")
-        known = name in self._groups or name in self._committed
-        if not known and len(self._committed | self._groups.keys()) >= self._settings.groups_max:
+        exists = name in self._groups or name in self._committed
+        if not exists and len(self._committed | self._groups.keys()) >= self._settings.groups_max:
             message = f"there are {self._settings.groups_max} groups, groups_max allows no more; delete some"
             raise ProtocolError(Code.COORDINATOR_NOT_AVAILABLE, message)
 
-    def _check_bytes(self, more: int) -> None:
-        held = sum(member.bytes_held for group in self._groups.values() for member in group.members.values())
-        if held + more > GROUPS_BYTES_MAX:
-            message = f"groups hold {held} bytes of metadata, {more} more exceed the {GROUPS_BYTES_MAX} of all together"
+    def _check_bytes(self, added_bytes: int) -> None:
+        used_bytes = sum(member.bytes_held for group in self._groups.values() for member in group.members.values())
+        if used_bytes + added_bytes > GROUPS_BYTES_MAX:
+            message = (
+                f"groups hold {used_bytes} bytes of metadata; {added_bytes} more would exceed the total limit of "
+                f"{GROUPS_BYTES_MAX}"
+            )
             raise ProtocolError(Code.GROUP_MAX_SIZE_REACHED, message)
 
     def join(self, name: str, joining: Joining, *, invite: bool) -> JoinReply | asyncio.Future[JoinReply | SyncReply]:
-        """JoinGroup; with `invite` a member without ids is first given one. ProtocolError for a refused request."""
+        """Handle JoinGroup. Raise ProtocolError if the request is rejected.
+
+        With `invite`, a member that has no member id or instance id is first sent an id with which to join again.
+        """
         self._check_name(name)
-        least_s, most_s = self._settings.session_timeout_min_ms / 1000, self._settings.session_timeout_max_ms / 1000
-        if not least_s <= joining.session_timeout_s <= most_s:
-            message = f"session timeout of {joining.session_timeout_s} s is not in {least_s} to {most_s} s"
+        min_s, max_s = self._settings.session_timeout_min_ms / 1000, self._settings.session_timeout_max_ms / 1000
+        if not min_s <= joining.session_timeout_s <= max_s:
+            message = f"session timeout of {joining.session_timeout_s} s is not in {min_s} to {max_s} s"
             raise ProtocolError(Code.INVALID_SESSION_TIMEOUT, message)
         self._check_bytes(sum(len(metadata) for _, metadata in joining.protocols))
         group = self._groups.get(name)
@@ -97,7 +108,7 @@ class Coordinator:
     def sync(
         self, name: str, member_id: str, instance_id: str | None, generation: int, given: dict[str, bytes]
     ) -> asyncio.Future[JoinReply | SyncReply]:
-        """SyncGroup."""
+        """Handle SyncGroup."""
         group = self._known(name)
         self._check_bytes(sum(map(len, given.values())))
         ticket, future = self._ticket()
@@ -106,18 +117,17 @@ class Coordinator:
         return future
 
     def heartbeat(self, name: str, member_id: str, instance_id: str | None, generation: int) -> Code:
-        """Heartbeat."""
         return self._known(name).heartbeat(member_id, instance_id, generation, self._loop.time())
 
     def leave(self, name: str, member_id: str, instance_id: str | None) -> Code:
-        """LeaveGroup for one member."""
+        """Handle LeaveGroup for one member."""
         group = self._known(name)
         code, replies = group.leave(member_id, instance_id, self._loop.time())
         self._settle(group, replies)
         return code
 
     def check_commit(self, name: str, member_id: str, instance_id: str | None, generation: int) -> Code:
-        """Whether this member may commit offsets."""
+        """Return NONE if the member may commit offsets, otherwise the error code."""
         self._check_name(name)
         group = self._groups.get(name)
         if group is None:
@@ -127,34 +137,35 @@ class Coordinator:
         return group.check_commit(member_id, instance_id, generation, self._loop.time())
 
     def commit(self, name: str, offsets: Iterable[CommittedOffset]) -> None:
-        """Keep these offsets; sqlite3.Error when the disk does not take them."""
+        """Store the offsets. Raise sqlite3.Error if they cannot be written."""
         self._offsets.commit(name, offsets)
         self._committed.add(name)
         self._used.add(name)
 
     def committed(self, name: str) -> dict[tuple[str, int], CommittedOffset]:
-        """All offsets of the group."""
+        """Return the group's committed offsets, keyed by (topic, partition)."""
         return self._offsets.committed(name)
 
     def delete_offsets(self, name: str, partitions: Iterable[tuple[str, int]]) -> dict[tuple[str, int], Code]:
-        """Forget the group's offsets of these partitions, except for topics that its members read.
+        """Delete the group's offsets for these partitions, except for topics that its members subscribe to.
 
-        ProtocolError for a group that is not known, or whose members do not say what they read.
+        Return an error code for each partition. Raise ProtocolError if the group does not exist or its subscriptions
+        are unknown.
         """
         if name not in self.names:
             raise ProtocolError(Code.GROUP_ID_NOT_FOUND, f"there is no group {name[:100]}")
         group = self._groups.get(name)
-        read = set() if group is None else group.subscribed()
-        if read is None:
+        subscribed = set() if group is None else group.subscribed()
+        if subscribed is None:
             raise ProtocolError(Code.NON_EMPTY_GROUP, f"group {name[:100]} has members; stop them")
-        codes = {key: Code.GROUP_SUBSCRIBED_TO_TOPIC if key[0] in read else Code.NONE for key in partitions}
+        codes = {key: Code.GROUP_SUBSCRIBED_TO_TOPIC if key[0] in subscribed else Code.NONE for key in partitions}
         self._offsets.delete(name, [key for key, code in codes.items() if code is Code.NONE])
         if not self._offsets.committed(name):
             self._committed.discard(name)
         return codes
 
     def delete(self, name: str) -> Code:
-        """Forget an empty group and its offsets."""
+        """Delete an empty group and its offsets."""
         if name in self._groups:
             return Code.NON_EMPTY_GROUP
         if name not in self._committed:
@@ -163,24 +174,24 @@ class Coordinator:
         self._committed.discard(name)
         return Code.NONE
 
-    def expire(self, passed_s: int) -> None:
-        """Forget the commits of groups that nobody has used for long; `passed_s` since the last call."""
+    def expire(self, elapsed_s: int) -> None:
+        """Delete the offsets of groups that have been idle too long. `elapsed_s` is the time since the last call."""
         idle = self._committed - self._groups.keys() - self._used
         self._used.clear()
-        ended = self._offsets.expire(idle, passed_s, IDLE_KEPT_S)
-        self._committed -= ended
-        for name in sorted(ended):
-            _LOG.info("group %s had no members for 7 days: its offsets are forgotten", name)
+        expired = self._offsets.expire(idle, elapsed_s, IDLE_KEPT_S)
+        self._committed -= expired
+        for name in sorted(expired):
+            _LOG.info("group %s had no members for 7 days: its offsets were deleted", name)
 
     def _look(self) -> None:
         self._next_look = self._loop.call_later(IDLE_CHECK_S, self._look)
         try:
             self.expire(IDLE_CHECK_S)
         except sqlite3.Error as error:
-            _LOG.warning("idle groups were not looked for: %s; it is tried again", error)
+            _LOG.warning("the check for idle groups failed: %s; it will be retried", error)
 
     def close(self) -> None:
-        """Stop all timers; who still waits is answered by the closed connection."""
+        """Cancel all timers. Pending requests get no reply; their connections are about to be closed."""
         self._next_look.cancel()
         for timer in self._timers.values():
             timer.cancel()
@@ -199,7 +210,7 @@ class Coordinator:
         return ticket, future
 
     def _settle(self, group: Group, replies: Replies) -> None:
-        """Hand out replies, drop the group once it is empty, and set its timer."""
+        """Resolve the futures of `replies`, drop the group if it is empty, and update its timer."""
         for ticket, reply in replies:
             future = self._waiting.pop(ticket)
             if not future.done():

@@ -1,7 +1,4 @@
-"""Members of a consumer group, what they say and what they are told. Pure.
-
-**Delivery**: nothing here survives the process.
-"""
+"""The members of a consumer group, and the requests and replies of the group protocol. Nothing here is persisted."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ _SIZE = struct.Struct(">H")
 
 
 class State(Enum):
-    """As ListGroups and DescribeGroups spell them."""
+    """The state of a group. The values are the names that ListGroups and DescribeGroups use."""
 
     EMPTY = "Empty"
     PREPARING = "PreparingRebalance"
@@ -29,7 +26,7 @@ class State(Enum):
 
 @dataclass(frozen=True, kw_only=True)
 class Joining:
-    """What a member says when it joins; times in seconds, protocols in order of preference with their metadata."""
+    """The fields of a JoinGroup request. `protocols` holds (name, metadata) pairs in order of preference."""
 
     member_id: str
     instance_id: str | None
@@ -43,7 +40,7 @@ class Joining:
 
 @dataclass(frozen=True, kw_only=True)
 class JoinReply:
-    """Answer to JoinGroup; `members` (member id, instance id, metadata) is for the leader only."""
+    """The reply to JoinGroup. Only the leader gets `members`, as (member id, instance id, metadata)."""
 
     code: Code
     member_id: str = ""
@@ -55,7 +52,7 @@ class JoinReply:
 
 @dataclass(frozen=True)
 class SyncReply:
-    """Answer to SyncGroup."""
+    """The reply to SyncGroup."""
 
     code: Code
     assignment: bytes = b""
@@ -66,7 +63,7 @@ Replies = list[tuple[int, JoinReply | SyncReply]]
 
 @dataclass
 class Member:
-    """A member of the group; `deadline_s` is when its session ends unless it is heard from."""
+    """A member of a group. Its session expires at `deadline_s` unless it sends another request."""
 
     joining: Joining
     deadline_s: float
@@ -76,31 +73,31 @@ class Member:
 
     @property
     def id(self) -> str:
-        """Its member id."""
         return self.joining.member_id
 
     @property
     def waiting(self) -> bool:
-        """Whether it waits for an answer; then its session cannot end."""
+        """Whether the member is waiting for a reply. Its session cannot expire meanwhile."""
         return self.join_ticket is not None or self.sync_ticket is not None
 
     @property
     def bytes_held(self) -> int:
-        """What is kept of its metadata and assignment."""
+        """The size of the member's metadata and assignment."""
         return len(self.assignment) + sum(len(metadata) for _, metadata in self.joining.protocols)
 
     @property
     def protocol_names(self) -> set[str]:
-        """Names of the protocols it supports."""
         return {name for name, _ in self.joining.protocols}
 
     def metadata(self, protocol: str) -> bytes:
-        """Its metadata for the chosen protocol."""
         return dict(self.joining.protocols).get(protocol, b"")
 
 
 def subscription(metadata: bytes) -> set[str] | None:
-    """Topics in a consumer's metadata (ConsumerProtocolSubscription: version int16, array of strings), or None."""
+    """Return the topics in a consumer's metadata, or None if it is malformed.
+
+    The format is ConsumerProtocolSubscription: an int16 version followed by an array of strings.
+    """
     try:
         (count,) = _COUNT.unpack_from(metadata, _VERSION_BYTES)
         topics: set[str] = set()
@@ -115,7 +112,7 @@ def subscription(metadata: bytes) -> set[str] | None:
 
 
 def renamed(joining: Joining, member_id: str) -> Joining:
-    """The same with another member id."""
+    """Return a copy of `joining` with another member id."""
     return Joining(
         **{**{name: getattr(joining, name) for name in Joining.__dataclass_fields__}, "member_id": member_id}
     )

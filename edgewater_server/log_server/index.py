@@ -1,10 +1,10 @@
-"""The sparse index of a segment: where in the file a batch is, by offset or by time. Pure.
+"""The sparse index of a segment, which finds the file position of a batch by offset or timestamp.
 
-One entry for about every INDEX_INTERVAL_BYTES of batches, always at the start of a batch: its offset, its position,
-and the largest timestamp of all batches before it (so that the column only grows and can be bisected).
+There is one entry for about every INDEX_INTERVAL_BYTES, always at the start of a batch. An entry holds the batch's
+offset, its position, and the maximum timestamp of all earlier batches. That maximum never decreases, so it can be
+searched by bisection. A lost index is rebuilt by scanning the segment.
 
-**Delivery**: a function of the segment's batches; whoever loses it scans the headers again.
-**Bounds**: 24 bytes for each INDEX_INTERVAL_BYTES, so 48 KiB for a segment of 64 MiB.
+Limits: an entry takes 24 bytes, which is 48 KiB for a segment of 64 MiB.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _NO_TIME = -1
 
 
 class SparseIndex:
-    """Entries in the order of the file."""
+    """The index entries of one segment, in file order."""
 
     def __init__(self) -> None:
         self._offsets = array("q")
@@ -35,7 +35,7 @@ class SparseIndex:
         return len(self._offsets)
 
     def add(self, offset: int, position: int, max_timestamp: int) -> None:
-        """Note the next batch; positions and offsets only grow."""
+        """Register the next batch. Positions and offsets must increase."""
         if not self._positions or position - self._positions[-1] >= INDEX_INTERVAL_BYTES:
             self._offsets.append(offset)
             self._positions.append(position)
@@ -43,22 +43,22 @@ class SparseIndex:
         self.max_timestamp = max(self.max_timestamp, max_timestamp)
 
     def position_before(self, offset: int) -> int:
-        """Position of a batch at or before the one that holds `offset`."""
+        """Return the position of a batch at or before the one that contains `offset`."""
         entry = bisect_right(self._offsets, offset) - 1
         return self._positions[entry] if entry >= 0 else 0
 
     def position_before_time(self, timestamp_ms: int) -> int:
-        """Position of a batch such that all batches before it are older than `timestamp_ms`."""
+        """Return the position of a batch whose predecessors are all older than `timestamp_ms`."""
         entry = bisect_left(self._largest_before, timestamp_ms) - 1
         return self._positions[entry] if entry >= 0 else 0
 
     def boundary_at_or_before(self, position: int) -> int:
-        """The last position of an entry that is not above `position`."""
+        """Return the last indexed position that is at or before `position`."""
         entry = bisect_right(self._positions, position) - 1
         return self._positions[entry] if entry >= 0 else 0
 
     def to_bytes(self) -> bytes:
-        """Little-endian columns, then the largest timestamp."""
+        """Serialize the three columns and then the maximum timestamp, as little-endian int64 values."""
         columns = [array("q", column) for column in (self._offsets, self._positions, self._largest_before)]
         columns.append(array("q", [self.max_timestamp]))
         if sys.byteorder == "big":
@@ -68,7 +68,7 @@ class SparseIndex:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> SparseIndex:
-        """What `to_bytes` gave; DecodeError for anything else."""
+        """Parse the output of `to_bytes()`. Raise DecodeError if the length is wrong."""
         if len(data) % 24 != 8:
             raise DecodeError(f"an index of {len(data)} bytes is not three columns and a timestamp")
         values = array("q", data)

@@ -1,16 +1,19 @@
-"""What the log does by itself, beside its clients: expiry, compaction, seals, and what a full disk left undone.
+"""Background maintenance of the log: retention, compaction, segment summaries, and deletions that a full disk delayed.
 
-Every upkeep_interval_ms, in this order:
+These steps run every upkeep_interval_ms:
 
-    1. Topics with retention.ms or retention.bytes lose whole segments from the front; what goes is counted.
-    2. Segments of compacted topics are finished when max.compaction.lag.ms asks for it.
-    3. Partitions that took nothing since, or SEAL_BYTES and more, are sealed, so that a start has little to scan.
-    4. Compacted topics get a pass each, where `compaction.choose` finds it worth it: one after the other, in a thread.
+    1. Topics with retention.ms or retention.bytes lose their oldest segments. The deletions are counted.
+    2. The active segment of a compacted topic is rolled if max.compaction.lag.ms requires it.
+    3. A partition gets a segment summary if it was idle since the last run or has SUMMARY_THRESHOLD_BYTES that no
+       summary covers. This keeps the scan at startup short.
+    4. Partitions for which `compaction.select_segments` finds work are compacted one after another, in a thread.
 
-**Delivery**: a log start is in the catalog before its files go. Compaction replaces files by a rename once the new file
-is synced, and removes the old ones once the rename is; a pass that fails leaves what was there, raises an alarm, and is
-tried again with the next look. **Bounds**: one pass at a time; compaction_keys_max and compaction_bytes_per_s; the loop
-itself does a rename for each new file. A group of segments is rewritten only when the disk has room for all of it.
+Guarantees: a new log start offset is in the catalog before its files are deleted. Compaction syncs the new file,
+renames it, syncs the rename, and only then deletes the old files. A failed pass loses nothing, raises a service alert,
+and is retried in the next run.
+
+Limits: one pass runs at a time, within compaction_keys_max and compaction_bytes_per_s. The event loop itself does one
+rename per new file. A group of segments is rewritten only if the disk has space for a full copy of it.
 """
 
 from __future__ import annotations
@@ -44,39 +47,43 @@ SEAL_BYTES = 256 * 1024
 
 @dataclass(kw_only=True)
 class Expired:
-    """What retention has deleted since the start; `records` counts offsets."""
+    """The totals that retention has deleted since the server started. `records` counts offsets."""
 
     records: int = 0
     bytes: int = 0
 
 
 def expired_below(segments: Sequence[Segment], config: TopicConfig, *, synced_offset: int, now_ms: int) -> int:
-    """The offset below which whole segments are past the topic's retention; 0 when none is. OSError.
+    """Return the offset below which whole segments are past the topic's retention, or 0 if none is.
 
-    The last segment goes too when all of it is synced and too old; it is never too much.
+    The active segment expires only by age, and only if it is fully synced. Reading a file's modification time may raise
+    OSError.
     """
-    below, left = 0, sum(segment.size for segment in segments)
+    cutoff = 0
+    remaining_bytes = sum(segment.size for segment in segments)
     for number, segment in enumerate(segments):
-        last = number + 1 == len(segments)
+        is_active = number + 1 == len(segments)
         too_old = 0 <= config.retention_ms < now_ms - _written_ms(segment)
-        too_much = not last and 0 <= config.retention_bytes <= left - segment.size
-        if not segment.size or not (too_old or too_much) or (last and segment.next_offset != synced_offset):
+        over_size = not is_active and 0 <= config.retention_bytes <= remaining_bytes - segment.size
+        if not segment.size or not (too_old or over_size) or (is_active and segment.next_offset != synced_offset):
             break
-        below = segment.next_offset
-        left -= segment.size
-    return below
+        cutoff = segment.next_offset
+        remaining_bytes -= segment.size
+    return cutoff
 
 
 def _written_ms(segment: Segment) -> int:
-    """The largest timestamp, or for records without any the time of the last write."""
+    """Return the segment's maximum timestamp, or the file's modification time if its records have no timestamps."""
     return segment.max_timestamp if segment.max_timestamp >= 0 else int(segment.path.stat().st_mtime * 1000)
 
 
 class Upkeep:
-    """See the module. `run` until cancelled, then `close`."""
+    """Runs the maintenance steps periodically. Await `run()` until it is cancelled, then call `close()`."""
 
     def __init__(self, store: Store, settings: LogSettings, clock: Clock) -> None:
-        self._store, self._settings, self._clock = store, settings, clock
+        self._store = store
+        self._settings = settings
+        self._clock = clock
         self._thread = ThreadPoolExecutor(1, "log-upkeep")
         self._pace = compaction.Pace(settings.compaction_bytes_per_s)
         self._quiet: dict[Partition, int] = {}
@@ -86,29 +93,29 @@ class Upkeep:
 
     @property
     def alarms(self) -> list[str]:
-        """What could not be done at the last look, in words."""
+        """The messages for the steps that failed in the last run."""
         return list(self._failed.values())
 
     async def run(self) -> None:
-        """Look now and then, until cancelled."""
+        """Run maintenance every upkeep_interval_ms until cancelled."""
         while True:
             await asyncio.sleep(self._settings.upkeep_interval_ms / 1000)
             await self.look()
 
     async def look(self) -> None:
-        """All four steps once."""
+        """Run all four steps once."""
         now_ms = self._clock.time_us() // 1000
-        failed, self._failed = self._failed, {}
+        previous_failures, self._failed = self._failed, {}
         for topic, partition in self._partitions():
-            await asyncio.sleep(0)  # clients go on between two partitions
-            what = f"upkeep of {partition.topic}-{partition.number}"
+            await asyncio.sleep(0)  # Let client requests run between partitions.
+            task = f"maintenance of {partition.topic}-{partition.number}"
             try:
                 self._tidy(topic, partition, now_ms)
             except (OSError, sqlite3.Error) as error:
-                self._note_failure(what, error)
-            compacting = f"compaction of {partition.topic}-{partition.number}"
-            if compacting in failed:
-                self._failed[compacting] = failed[compacting]
+                self._note_failure(task, error)
+            compaction_task = f"compaction of {partition.topic}-{partition.number}"
+            if compaction_task in previous_failures:
+                self._failed[compaction_task] = previous_failures[compaction_task]
         self._quiet = {partition: partition.next_offset for _, partition in self._partitions()}
         for topic, partition in self._partitions():
             if topic.config.compact and not partition.is_closed() and not partition.failure:
@@ -120,14 +127,14 @@ class Upkeep:
             for partition in list(topic.partitions):
                 yield topic, partition
 
-    def _note_failure(self, what: str, error: Exception) -> None:
-        # SQLite does not say of which file it speaks.
+    def _note_failure(self, task: str, error: Exception) -> None:
+        # SQLite's errors do not name the file.
         where = f"a database in {self._settings.dir}: " if isinstance(error, sqlite3.Error) else ""
-        step = "" if isinstance(error, compaction.NoRoomError) else "check the disk and the space on it; "
-        text = f"{what} failed: {where}{error}; {step}it is tried again"
-        if what not in self._failed:
-            _LOG.warning("%s", text)
-        self._failed[what] = text
+        advice = "" if isinstance(error, compaction.NoRoomError) else "check the disk and the space on it; "
+        message = f"{task} failed: {where}{error}; {advice}it will be retried"
+        if task not in self._failed:
+            _LOG.warning("%s", message)
+        self._failed[task] = message
 
     # --- steps 1 to 3 ---------------------------------------------------------------------------------------------
 
@@ -142,28 +149,28 @@ class Upkeep:
             partition.roll()
         if self._quiet.get(partition) == partition.next_offset or partition.unsealed >= SEAL_BYTES:
             partition.checkpoint()
-        # What could not be deleted before, for want of room for one more file.
+        # Retry deletions that failed earlier because there was no space for a new segment file.
         partition.delete_before(partition.log_start_offset)
 
     def _expire(self, partition: Partition, config: TopicConfig, now_ms: int) -> None:
-        below = expired_below(partition.segments, config, synced_offset=partition.synced_offset, now_ms=now_ms)
+        cutoff = expired_below(partition.segments, config, synced_offset=partition.synced_offset, now_ms=now_ms)
         start = partition.log_start_offset
-        if below <= start:
+        if cutoff <= start:
             return
-        gone = sum(segment.size for segment in partition.segments if segment.next_offset <= below)
-        self._store.delete_records(partition.topic, partition.number, below)
-        self.expired.records += below - start
-        self.expired.bytes += gone
-        _LOG.info("%s-%d: offsets %d to %d are past their retention", partition.topic, partition.number, start, below)
+        deleted_bytes = sum(segment.size for segment in partition.segments if segment.next_offset <= cutoff)
+        self._store.delete_records(partition.topic, partition.number, cutoff)
+        self.expired.records += cutoff - start
+        self.expired.bytes += deleted_bytes
+        _LOG.info("%s-%d: offsets %d to %d are past their retention", partition.topic, partition.number, start, cutoff)
 
     # --- step 4 ---------------------------------------------------------------------------------------------------
 
     async def _compact(self, topic: Topic, partition: Partition) -> None:
-        """Passes over one partition until there is nothing worth one."""
+        """Run compaction passes on one partition until none is due."""
         where = f"{partition.topic}-{partition.number}"
         try:
             while await self._pass(topic, partition):
-                _LOG.debug("%s: a pass of compaction is through, below offset %d", where, partition.clean_offset)
+                _LOG.debug("%s: compaction pass finished, up to offset %d", where, partition.clean_offset)
         except compaction.StoppedError:
             return
         except (OSError, sqlite3.Error, DecodeError, compaction.NoRoomError) as error:
@@ -173,7 +180,7 @@ class Upkeep:
             self._failed.pop(f"compaction of {where}", None)
 
     async def _pass(self, topic: Topic, partition: Partition) -> bool:
-        """One pass; whether there was one."""
+        """Run one pass if it is due, and return True if it completed."""
         now_ms = self._clock.time_us() // 1000
         config = topic.config
         segments = compaction.choose(
@@ -185,7 +192,7 @@ class Upkeep:
         )
         if not segments or partition.is_closed():
             return False
-        work = compaction.Pass(
+        current_pass = compaction.Pass(
             segments=segments,
             clean_offset=partition.clean_offset,
             now_ms=now_ms,
@@ -195,51 +202,59 @@ class Upkeep:
         partition.hold(segments)
         try:
             keys_max = self._settings.compaction_keys_max
-            last = await self._in_thread(lambda: compaction.last_offsets(work, keys_max, self._pace))
-            for group in compaction.groups(segments, last.end_offset, config.segment_bytes):
-                if not await self._clean(work, partition, group, last):
+            offset_map = await self._in_thread(lambda: compaction.last_offsets(current_pass, keys_max, self._pace))
+            for group in compaction.groups(segments, offset_map.end_offset, config.segment_bytes):
+                if not await self._clean(current_pass, partition, group, offset_map):
                     return False
         finally:
             partition.release()
         crash_point("log.compaction.settled")
         if partition.is_closed():
             return False
-        self._store.catalog.set_cleaned(partition.topic, partition.number, last.end_offset, work.horizon_ms)
+        self._store.catalog.set_cleaned(
+            partition.topic, partition.number, offset_map.end_offset, current_pass.horizon_ms
+        )
         crash_point("log.compaction.noted")
-        partition.clean_offset, partition.horizon_ms = last.end_offset, work.horizon_ms
+        partition.clean_offset, partition.horizon_ms = offset_map.end_offset, current_pass.horizon_ms
         self.counts.passes += 1
-        self.counts.records_removed += work.counts.records_removed
-        self.counts.bytes_removed += work.counts.bytes_removed
-        self.counts.batches_undecodable += work.counts.batches_undecodable
+        self.counts.records_removed += current_pass.counts.records_removed
+        self.counts.bytes_removed += current_pass.counts.bytes_removed
+        self.counts.batches_undecodable += current_pass.counts.batches_undecodable
         return True
 
     async def _clean(
-        self, work: compaction.Pass, partition: Partition, group: list[Segment], last: compaction.LastOffsets
+        self,
+        current_pass: compaction.Pass,
+        partition: Partition,
+        group: list[Segment],
+        offset_map: compaction.LastOffsets,
     ) -> bool:
-        """Rewrite one group and put it in place; False when the partition was closed meanwhile."""
+        """Rewrite one group of segments and swap it in. Return False if the partition was closed meanwhile."""
         needed = sum(segment.size for segment in group)
         free = shutil.disk_usage(partition.directory).free
         if free < needed:
-            raise compaction.NoRoomError(f"{needed} bytes of room are needed and {free} are free; free some space")
-        cleaned = await self._in_thread(lambda: compaction.rewrite(work, group, last, self._pace))
+            raise compaction.NoRoomError(
+                f"{needed} bytes of disk space are needed and {free} are free; free some space"
+            )
+        compacted = await self._in_thread(lambda: compaction.rewrite(current_pass, group, offset_map, self._pace))
         if partition.is_closed():
-            if cleaned is not None:
-                cleaned.discard()
+            if compacted is not None:
+                compacted.discard()
             return False
-        if cleaned is not None:
+        if compacted is not None:
             try:
-                partition.replace(cleaned.old, cleaned.segment, cleaned.temporary)
+                partition.replace(compacted.old, compacted.segment, compacted.temporary)
             except OSError:
-                cleaned.discard()
+                compacted.discard()
                 raise
             crash_point("log.compaction.renamed")
-            await self._in_thread(cleaned.settle)
+            await self._in_thread(compacted.settle)
         return not partition.is_closed()
 
     async def _in_thread(self, step: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, step)
 
     def close(self) -> None:
-        """End the thread; call it when `run` has ended."""
+        """Stop the compaction thread. Call this after `run()` has ended."""
         self._pace.stop()
         self._thread.shutdown(wait=True)

@@ -1,7 +1,7 @@
-"""Room for bytes that all connections share: large requests that come in, and answers that are not taken yet. Pure.
+"""A memory budget that all connections share, for large incoming requests or for unread responses.
 
-**Bounds**: `bytes_max`, beyond which nobody takes more; one piece that was being read while the last room went may go
-over it, so what is held is at most that much more.
+Limits: nothing more is granted once `bytes_max` is in use. Bytes that are already in memory are always counted, so
+usage can exceed `bytes_max` by the one read that used up the budget.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ __all__ = ["Room"]
 
 
 class Room:
-    """Counts what is held of `bytes_max` bytes; `waiters` are called, and forgotten, when some are given back."""
+    """Tracks how many of `bytes_max` bytes are in use. A release calls each of the `waiters` once and removes it."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -21,22 +21,21 @@ class Room:
 
     @property
     def left(self) -> int:
-        """Bytes that may be taken now; 0 when there is no room."""
         return max(0, self.bytes_max - self.held)
 
     def take(self, size: int) -> bool:
-        """Take `size` bytes if there is room for all of them."""
+        """Acquire `size` bytes if all of them are available, and return whether that succeeded."""
         if size > self.left:
             return False
         self.held += size
         return True
 
     def hold(self, size: int) -> None:
-        """Count `size` bytes that are held already."""
+        """Count `size` bytes that are already in memory, even if that exceeds the budget."""
         self.held += size
 
     def give(self, size: int) -> None:
-        """Give `size` bytes back, and wake who waits in the order of their coming."""
+        """Release `size` bytes, and wake the waiters in arrival order."""
         assert 0 <= size <= self.held, f"{size} bytes given back of {self.held}"
         self.held -= size
         if size and self.waiters:

@@ -1,11 +1,12 @@
-"""Give large blocks of memory back to the system when they are free.
+"""Make glibc return large freed blocks to the operating system.
 
-glibc raises the size from which it does so with the first large block that is freed, up to 32 MiB; after that, answers
-of some MiB are cut out of one heap, which one small object above them keeps from shrinking: 120 clients that each left
-8 MiB unread cost 220 MiB for good. With fixed sizes it is 63 MiB, of which 40 come back. Blocks below LARGE_BYTES,
-such as those of most produce requests, stay with the process: to ask for their pages each time doubled its CPU time.
+By default, glibc raises its mmap threshold, up to 32 MiB, whenever a large block is freed. Responses of a few MiB are
+then allocated on the heap, which cannot shrink while one small object lies above them. In a measurement, 120 clients
+that each left 8 MiB unread cost 220 MiB permanently. With fixed thresholds they cost 63 MiB, of which 40 MiB were
+returned.
 
-**Bounds**: for the process that calls it; without glibc it changes nothing.
+Blocks below MMAP_THRESHOLD_BYTES, which include most produce requests, stay on the heap. Mapping their pages for every
+request doubled the CPU time.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 
 def give_back_large_blocks() -> None:
-    """From now on a block of LARGE_BYTES goes when it is freed, and the free end of the heap when it has KEPT_BYTES."""
+    """Fix the mmap and trim thresholds for this process. This has no effect without glibc."""
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
         mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)

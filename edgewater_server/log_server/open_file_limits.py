@@ -1,11 +1,11 @@
-"""How many files the process may have open, and settings that fit it.
+"""Fit the server's settings to the process's limit on open files.
 
-Each partition holds one file open, its last segment's; finished segments are opened for each read and closed again.
-Each connection is a file too.
+Each partition keeps its active segment open, and each connection takes one descriptor. Closed segments are opened only
+for the duration of a read.
 
-**Delivery**: decided once at start, before anything is opened. **Bounds**: the soft limit of the process is raised to
-the hard one, at most FILES_MAX; where that is too little, partitions_max and connections_max are lowered and an alarm
-says so, rather than failing in the middle of something later.
+At startup, before anything is opened, the soft limit is raised to the hard limit (at most FILES_MAX). If that is not
+enough, partitions_max and connections_max are lowered and a service alert says so. This is better than failing later in
+the middle of an operation.
 """
 
 from __future__ import annotations
@@ -21,40 +21,45 @@ __all__ = ["SPARE", "check_partitions", "fitted", "raise_limit"]
 
 FILES_MAX = 65_536
 SPARE = 64
-"""Databases, locks, files being read or synced, standard streams."""
+"""Descriptors reserved for databases, locks, standard streams and files that are being read or synced."""
 _CONNECTIONS_PART = 4
 
 
 def raise_limit() -> int:
-    """Raise the soft limit on open files to the hard one; what it is then."""
+    """Raise the soft limit on open files to the hard limit (at most FILES_MAX), and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, FILES_MAX)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-        return wanted
+    target = FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, FILES_MAX)
+    if soft != resource.RLIM_INFINITY and soft < target:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
+        return target
     return FILES_MAX if soft == resource.RLIM_INFINITY else soft
 
 
 def fitted(settings: LogSettings, files: int) -> tuple[LogSettings, str]:
-    """Settings for at most `files` open files, and the alarm where they had to be lowered; StopError below any use."""
-    wanted = settings.partitions_max + settings.connections_max + SPARE
-    if wanted <= files:
+    """Return settings that need at most `files` open files, and an alert if they had to be lowered (otherwise "").
+
+    Raise StopError if the limit is too low to run at all.
+    """
+    needed = settings.partitions_max + settings.connections_max + SPARE
+    if needed <= files:
         return settings, ""
-    left = files - SPARE
-    if left < _CONNECTIONS_PART:
+    available = files - SPARE
+    if available < _CONNECTIONS_PART:
         raise StopError(f"the limit on open files is {files}; the log needs more than {SPARE}: raise it (ulimit -n)")
-    connections = min(settings.connections_max, max(left // _CONNECTIONS_PART, left - settings.partitions_max))
-    partitions = min(settings.partitions_max, left - connections)
-    alarm = (
-        f"the limit on open files of {files} is below the {wanted} for partitions_max of {settings.partitions_max} and "
+    connections = min(
+        settings.connections_max, max(available // _CONNECTIONS_PART, available - settings.partitions_max)
+    )
+    partitions = min(settings.partitions_max, available - connections)
+    alert = (
+        f"the limit on open files of {files} is below the {needed} for partitions_max of {settings.partitions_max} and "
         f"connections_max of {settings.connections_max}: they are {partitions} and {connections} until it is raised "
         "(ulimit -n, LimitNOFILE= of systemd)"
     )
-    return replace(settings, partitions_max=partitions, connections_max=connections), alarm
+    return replace(settings, partitions_max=partitions, connections_max=connections), alert
 
 
 def check_partitions(partitions: int, settings: LogSettings, files: int) -> None:
-    """StopError when the log has more partitions than there may be files, connections included."""
+    """Raise StopError if the existing partitions and a few connections need more than `files` open files."""
     needed = partitions + min(settings.connections_max, _CONNECTIONS_PART) + SPARE
     if needed > files:
         raise StopError(

@@ -1,13 +1,15 @@
-"""One partition: append, read, and what of it is on the disk. Belongs to the event loop; only `durability.py` syncs.
+"""One partition: appends, reads, and tracking which offsets are synced to disk.
 
-An append goes to the page cache at once and to the disk with the next round: `begin_sync` says which files that round
-has to sync, `finish_sync` moves `synced_offset` forward and tells whoever waits. Readers see offsets below
-`synced_offset` only, so nobody ever acts on a record that a power loss could take back.
+A partition is used only from the event loop; the syncs themselves run in `group_commit.py`. An append goes to the page
+cache immediately and reaches the disk in the next sync round. `begin_sync` lists the files for that round.
+`finish_sync` advances `synced_offset` and notifies the waiters. Consumers see only offsets below `synced_offset`, so
+they never act on a record that a power loss could remove.
 
-**Delivery**: an append whose waiter was called with NONE survives a crash of the process and of the machine. After a
-failed sync nothing more of the partition is acknowledged or accepted until the process starts again (the page cache may
-then differ from the disk); what was synced before is still served.
-**Bounds**: waiters are bounded by the connections' requests in flight; the indexes of INDEXES_KEPT finished segments
+Guarantees: an append whose waiter was called with NONE survives a crash of the process or the machine. After a failed
+sync, the page cache may differ from the disk, so the partition accepts and acknowledges nothing until a restart.
+Records that were synced earlier are still served.
+
+Limits: the connections' in-flight limits bound the number of waiters. The indexes of MAX_CACHED_INDEXES closed segments
 stay in memory.
 """
 
@@ -35,7 +37,7 @@ __all__ = ["Partition", "SyncJob", "Usage", "Waiter"]
 
 INDEXES_KEPT = 4
 SEAL_EVERY_BYTES = 4 * 1024 * 1024
-"""A start after kill -9 scans at most about this much of a partition."""
+"""A summary is written after this many bytes, which is roughly the most that recovery scans after kill -9."""
 _HINTS_KEPT = 16
 
 Waiter = Callable[[Code], None]
@@ -43,14 +45,14 @@ Waiter = Callable[[Code], None]
 
 @dataclass
 class Usage:
-    """Bytes of all segments of all partitions that share it."""
+    """The total size of the segments of all partitions that share this object."""
 
     bytes: int = 0
 
 
 @dataclass(frozen=True)
 class SyncJob:
-    """What one round does for one partition: sync `directory` when names in it are new, then `files` in this order."""
+    """One partition's work in a sync round: sync `directory` if it is set, then `files` in order."""
 
     partition: Partition
     next_offset: int
@@ -60,33 +62,37 @@ class SyncJob:
 
 
 class Partition:
-    """Opened by recovering `directory`; `number` is its index in the topic."""
+    """Partition `number` of `topic`. The constructor runs crash recovery on `directory`."""
 
     def __init__(
         self, directory: Path, topic: str, number: int, *, log_start_offset: int, segment_bytes: int, usage: Usage
     ) -> None:
-        found = recover(directory, log_start_offset)
-        self.directory, self.topic, self.number = directory, topic, number
-        self.segments, self.producers = found.segments, found.producers
-        self.bytes_cut, self.set_aside = found.bytes_cut, found.set_aside
-        self.bytes_scanned = found.bytes_scanned
+        recovered = recover(directory, log_start_offset)
+        self.directory = directory
+        self.topic = topic
+        self.number = number
+        self.segments = recovered.segments
+        self.producers = recovered.producers
+        self.bytes_cut = recovered.bytes_cut
+        self.set_aside = recovered.set_aside
+        self.bytes_scanned = recovered.bytes_scanned
         self.log_start_offset = max(log_start_offset, self.segments[0].base_offset)
         self.synced_offset = self.next_offset
         self.failure = ""
-        """Why appends are refused until a restart; empty while all is well."""
+        """The reason why appends are rejected until a restart, or "" if the partition is healthy."""
         self.refusal = ""
-        """Why the last append was refused by the disk; empty once one was taken again."""
+        """The error message of the last append that the disk rejected. A successful append clears it."""
         self.mark: Callable[[Partition], None] = lambda _: None
         """Called after each append that has to be synced."""
         self.watchers: set[Callable[[], None]] = set()
-        """Called, and forgotten, when `synced_offset` moves, the partition fails or is closed."""
+        """Callbacks that are called once when `synced_offset` advances or the partition fails or is closed."""
         self.segment_bytes = segment_bytes
         self.segment_ms = 0
-        """Span of timestamps after which a segment is finished, in ms; 0: none."""
+        """The timestamp span after which the active segment is rolled, or 0 for no limit."""
         self.clean_offset = 0
-        """Compaction has looked at everything below."""
+        """Compaction has processed everything below this offset."""
         self.horizon_ms = 0
-        """When the next tombstones may go, in ms since 1970; 0: none wait."""
+        """The time from which the next tombstones may be removed (ms since the epoch), or 0 if there are none."""
         self._usage = usage
         self._usage.bytes += self.bytes_stored
         self._bases = [segment.base_offset for segment in self.segments]
@@ -94,12 +100,12 @@ class Partition:
         self._unsynced: list[Segment] = []
         self._names_new = False
         self._names_unknown = True
-        """Whether a process that is gone synced the names in the directory."""
+        """True until the first sync round, because the previous process may have died before syncing the directory."""
         self._seals: list[Seal] = []
         self._syncing = False
         self._closed = False
         self._busy: frozenset[Segment] = frozenset()
-        self._sealed_size = found.sealed_size
+        self._sealed_size = recovered.sealed_size
         self._hints: dict[int, tuple[Segment, int]] = {}
         self._indexed: deque[Segment] = deque()
 
@@ -110,28 +116,26 @@ class Partition:
 
     @property
     def bytes_stored(self) -> int:
-        """Bytes of all segments."""
         return sum(segment.size for segment in self.segments)
 
     def is_closed(self) -> bool:
-        """Whether `close` was called."""
         return self._closed
 
     @property
     def finished(self) -> list[Segment]:
-        """The segments that are complete and synced, from the first on."""
+        """The leading segments that are complete and synced."""
         return list(takewhile(lambda segment: segment.descriptor < 0, self.segments[:-1]))
 
     def append(self, header: Header, batch: Buffer, append_time_ms: int | None) -> Appended:
-        """Put one validated batch at the end, or find it there already (an idempotent producer's repetition).
+        """Append a validated batch. If an idempotent producer repeats a batch, return the original's position.
 
-        `append_time_ms` is given for topics with LogAppendTime. Raises ProtocolError with the code for the producer.
+        Pass `append_time_ms` for topics with LogAppendTime. Raise ProtocolError with the error code for the producer.
         """
         if self.failure:
             raise ProtocolError(Code.KAFKA_STORAGE_ERROR, self.failure)
-        earlier = self.producers.check(header)
-        if earlier is not None:
-            return earlier
+        duplicate = self.producers.check(header)
+        if duplicate is not None:
+            return duplicate
         try:
             if self._is_full(header, append_time_ms):
                 self._roll()
@@ -153,7 +157,7 @@ class Partition:
 
     @property
     def unsealed(self) -> int:
-        """Bytes of the last segment that a start after kill -9 would have to scan."""
+        """The bytes of the active segment that recovery would have to scan after kill -9."""
         return self.segments[-1].size - self._sealed_size
 
     def _seal_when_synced(self) -> None:
@@ -162,7 +166,7 @@ class Partition:
         self._seals.append(active.seal(self.producers.to_bytes()))
 
     def _is_full(self, header: Header, append_time_ms: int | None) -> bool:
-        """Whether the last segment is to be finished before this batch, by its size or by its span of time."""
+        """Return True if this batch would take the active segment past its size limit or its time span."""
         active = self.segments[-1]
         if not active.size:
             return False
@@ -173,42 +177,50 @@ class Partition:
         return first_ms >= 0 and time_ms - first_ms > self.segment_ms
 
     def _append_failed(self, error: OSError) -> str:
-        """A refused append (disk full) may be tried again; a file of unknown length ends the partition's appends."""
+        """Record a failed append, and return the error message.
+
+        The producer may retry, for example after a full disk. If the file's length is now uncertain, the partition
+        fails instead.
+        """
         active = self.segments[-1]
         message = f"append to {self.topic}-{self.number} failed: {error.strerror}; free some space or check the disk"
         try:
             active.finish()
-            as_before = os.fstat(active.descriptor).st_size == active.size
+            size_intact = os.fstat(active.descriptor).st_size == active.size
         except OSError:
-            as_before = False
-        if not as_before:
+            size_intact = False
+        if not size_intact:
             self.fail(message)
         self.refusal = message
         return message
 
     def roll(self) -> None:
-        """Finish the last segment, unless it is empty, so that it can be compacted or deleted; OSError."""
+        """Start a new segment, so that the active one can be compacted or deleted.
+
+        Do nothing if the active segment is empty or the partition has failed. Raise OSError if the file cannot be
+        created.
+        """
         if self.segments[-1].size and not self.failure:
             self._roll()
             self.mark(self)
 
     def _roll(self) -> None:
-        """Finish the last segment and begin the next; both get their seals after the round that covers them."""
+        """Start a new segment. Both segments get their summaries after the sync round that covers them."""
         active = self.segments[-1]
-        following = Segment(self.directory, active.next_offset)
-        following.open(create=True)
+        new_segment = Segment(self.directory, active.next_offset)
+        new_segment.open(create=True)
         crash_point("log.roll.created")
         active.finish()
         producers = self.producers.to_bytes()
-        self._seals += [active.seal(producers), following.seal(producers)]
-        self.segments.append(following)
-        self._bases.append(following.base_offset)
-        self._unsynced.append(following)
+        self._seals += [active.seal(producers), new_segment.seal(producers)]
+        self.segments.append(new_segment)
+        self._bases.append(new_segment.base_offset)
+        self._unsynced.append(new_segment)
         self._names_new = True
         self._sealed_size = 0
 
     def when_synced(self, next_offset: int, waiter: Waiter) -> None:
-        """Call `waiter` with NONE once everything below `next_offset` is synced, or with the code of the failure."""
+        """Call `waiter` with NONE once everything below `next_offset` is synced, or with an error code on failure."""
         if self.failure and next_offset > self.synced_offset:
             waiter(Code.KAFKA_STORAGE_ERROR)
         elif next_offset <= self.synced_offset:
@@ -217,17 +229,19 @@ class Partition:
             self._waiters.append((next_offset, waiter))
 
     def begin_sync(self) -> SyncJob | None:
-        """What has to be synced now; None when nothing has, or a round is under way for this partition."""
+        """Return the next sync job, or None if there is nothing to sync or a job is already running."""
         if self._syncing or self._closed or self.failure or not self._unsynced:
             return None
         self._syncing = True
         sizes = tuple((segment, segment.size) for segment in self._unsynced)
         directory = self.directory if self._names_new or self._names_unknown else None
-        self._unsynced, self._names_new, self._names_unknown = [], False, False
+        self._unsynced = []
+        self._names_new = False
+        self._names_unknown = False
         return SyncJob(self, self.next_offset, tuple(segment.descriptor for segment, _ in sizes), directory, sizes)
 
     def finish_sync(self, job: SyncJob, error: OSError | None) -> None:
-        """The round is through: move on, or refuse everything from here on."""
+        """Advance the synced offset and notify the waiters, or fail the partition if the sync failed."""
         self._syncing = False
         if self._closed:
             self._close_files()
@@ -248,24 +262,24 @@ class Partition:
         self._wake()
 
     def _finish_segments(self) -> None:
-        """Seal and close the segments that are complete and synced."""
-        ready = [seal for seal in self._seals if seal.next_offset <= self.synced_offset]
+        """Write the summaries whose data is now synced, and close the segments that are complete."""
+        ready = [summary for summary in self._seals if summary.next_offset <= self.synced_offset]
         self._seals = self._seals[len(ready) :]
         by_base = {segment.base_offset: segment for segment in self.segments}
-        for seal in ready:
-            segment = by_base.get(seal.base_offset)
+        for summary in ready:
+            segment = by_base.get(summary.base_offset)
             if segment is None:
                 continue
-            self._write_seal(segment, seal)
+            self._write_seal(segment, summary)
             if segment is not self.segments[-1] and segment.descriptor >= 0 and segment.synced_size == segment.size:
                 segment.close()
                 self._remember_index(segment)
 
     @staticmethod
-    def _write_seal(segment: Segment, seal: Seal) -> None:
-        """A seal only saves time on start: a disk that cannot take one does not stop the log."""
+    def _write_seal(segment: Segment, summary: Seal) -> None:
+        """Write a summary, ignoring disk errors, because a summary only makes startup faster."""
         try:
-            store_seal(segment.seal_path, seal)
+            store_seal(segment.seal_path, summary)
         except OSError:
             segment.seal_path.with_suffix(".seal.tmp").unlink(missing_ok=True)
 
@@ -277,7 +291,7 @@ class Partition:
             self._indexed.popleft().drop_index()
 
     def fail(self, reason: str) -> None:
-        """Refuse appends from now on and answer everything that waits."""
+        """Reject all further appends, and notify the waiters of the error."""
         self.failure = reason
         waiters, self._waiters = self._waiters, deque()
         for _, waiter in waiters:
@@ -293,9 +307,11 @@ class Partition:
         return self.segments[max(0, bisect_right(self._bases, offset) - 1)]
 
     def read(self, offset: int, bytes_max: int, *, whole_first: bool) -> bytes:
-        """Whole synced batches from the one that holds `offset`; empty when there is none yet or none fits.
+        """Return complete, synced batches, starting with the one that contains `offset`.
 
-        Raises ProtocolError OFFSET_OUT_OF_RANGE outside of log start to next offset; OSError or DecodeError.
+        Return b"" if there is none yet or none fits into `bytes_max`. Raise ProtocolError (OFFSET_OUT_OF_RANGE) if
+        `offset` is below the log start offset or above `next_offset`. Raise OSError or DecodeError if the file cannot
+        be read.
         """
         if not self.log_start_offset <= offset <= self.next_offset:
             span = f"{self.log_start_offset} to {self.next_offset}"
@@ -318,7 +334,7 @@ class Partition:
         return segment, segment.locate(offset)
 
     def _hint(self, offset: int, segment: Segment, position: int, data: bytes) -> None:
-        """Remember where this reader goes on when it has read to the synced end of the segment being written."""
+        """Cache the file position of a consumer's next read, if it has reached the synced end of the active segment."""
         self._hints.pop(offset, None)
         end = position + len(data)
         if (
@@ -332,28 +348,37 @@ class Partition:
                 del self._hints[next(iter(self._hints))]
 
     def offset_at(self, timestamp_ms: int) -> tuple[int, int] | None:
-        """(offset, timestamp) of the first synced record, at or above the log start, not older than `timestamp_ms`."""
+        """Return the offset and timestamp of the first synced record at or after `timestamp_ms`, or None.
+
+        The offset is never below the log start offset.
+        """
         for segment in self.segments:
             if segment.max_timestamp >= timestamp_ms and segment.next_offset > self.log_start_offset:
-                found = segment.first_at(timestamp_ms)
-                if found is not None:
-                    return max(found[0], self.log_start_offset), found[1]
+                match = segment.first_at(timestamp_ms)
+                if match is not None:
+                    return max(match[0], self.log_start_offset), match[1]
         return None
 
     def delete_before(self, offset: int) -> None:
-        """Delete the whole segments below `offset`, which the catalog already holds as log start.
+        """Delete the segments that lie entirely below `offset`. The catalog must already have it as the log start
+        offset.
 
-        Segments that a round still uses go when it is through. When everything goes, an empty segment keeps the offset.
+        Segments that a sync round is using are deleted after the round. If all records are deleted, an empty segment
+        preserves the next offset.
         """
         self.log_start_offset = offset
         if offset >= self.next_offset:
-            # Without room for one more file the records stay on the disk for now, out of everybody's sight.
+            # If there is no space for a new segment file, the records stay on disk for now, but clients cannot read
+            # them.
             with contextlib.suppress(OSError):
                 self.roll()
         self._delete_segments()
 
     def _delete_segments(self) -> None:
-        """Only closed segments go: they are complete and synced, and the next one has its name and seal."""
+        """Delete the closed segments below the log start offset.
+
+        A closed segment is complete and synced, and its successor's directory entry and summary have been written.
+        """
         if self._names_new or self._syncing:
             return
         while len(self.segments) > 1 and self.segments[1].base_offset <= self.log_start_offset:
@@ -368,20 +393,20 @@ class Partition:
             self._hints.clear()
 
     def hold(self, segments: Sequence[Segment]) -> None:
-        """Compaction works on these: they are not deleted before `release`."""
+        """Protect `segments` from deletion until `unpin_segments()`, while compaction reads them."""
         self._busy = frozenset(segments)
 
     def release(self) -> None:
-        """Compaction is through: what was deleted meanwhile goes now."""
+        """Lift the protection, and carry out the deletions that it delayed."""
         self._busy = frozenset()
         if not self._closed:
             self._delete_segments()
 
     def replace(self, old: Sequence[Segment], new: Segment, temporary: Path) -> None:
-        """Put `new`, whose synced bytes are in `temporary`, in the place of the held segments `old`; OSError.
+        """Replace the pinned segments `old` with `new`, whose synced contents are in `temporary`.
 
-        The rename is what decides: before it a start finds the old files, after it the new one. The old files are the
-        caller's to remove, once the rename is durable.
+        The rename is the commit point: recovery uses the old files before it and the new file after it. The caller
+        deletes the old files once the rename is durable. Raise OSError if the rename fails.
         """
         first = self.segments.index(old[0])
         assert self.segments[first : first + len(old)] == list(old), "held segments are neither moved nor deleted"
@@ -393,7 +418,7 @@ class Partition:
         self._indexed = deque(segment for segment in self._indexed if segment not in old)
 
     def checkpoint(self) -> None:
-        """Seal the last segment, at once or with the next round, so that the next start scans nothing of it."""
+        """Write the active segment's summary, now or after the next sync round, so that recovery need not scan it."""
         active = self.segments[-1]
         if self.failure or not self.unsealed:
             return
@@ -404,7 +429,7 @@ class Partition:
             self._seal_when_synced()
 
     def close(self) -> None:
-        """Close the files, once no round uses them, and answer everything that waits."""
+        """Fail all waiters, and close the files as soon as no sync round is using them."""
         self._closed = True
         self._usage.bytes -= self.bytes_stored
         self.fail(f"{self.topic}-{self.number} is closed")

@@ -1,12 +1,14 @@
-"""Idempotent producers of one partition: which batches of which producer are in the log already. Pure.
+"""The state of a partition's idempotent producers, used to detect duplicate and out-of-order batches.
 
-Kept are, per producer id, its epoch and its last 5 batches (first and last sequence, base offset, append time), as
-Apache Kafka does (KIP-98, KIP-360; ProducerStateManager). A repeated batch is answered with its first offset; a gap in
-the sequence is refused, so that the producer sends again from the gap.
+Like Apache Kafka's ProducerStateManager (KIP-98, KIP-360), the table keeps each producer's epoch and its last 5
+batches. A duplicate is acknowledged with its original offset. A gap in the sequence is rejected, so that the producer
+resends from the gap.
 
-**Delivery**: the table is a function of the batches in the log: rebuilt from their headers on start, or taken from a
-segment's seal and continued from there. **Bounds**: PRODUCERS_MAX per partition; beyond it the one that has been silent
-the longest is forgotten, and may then go on with any sequence, as after a restart of Kafka with its records deleted.
+The table is derived from the batches in the log. At startup it is rebuilt from their headers, starting from a segment
+summary if there is one.
+
+Limits: a partition tracks PRODUCERS_MAX producers. Beyond that, the least recently active one is evicted and may
+continue with any sequence number, as in Kafka after a restart once the producer's records have been deleted.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ _COUNT = struct.Struct("<I")
 
 
 class Appended(NamedTuple):
-    """Where one batch is in the log; `append_time_ms` is -1 unless the topic has LogAppendTime."""
+    """The position of a batch in the log. `append_time_ms` is -1 unless the topic uses LogAppendTime."""
 
     first_sequence: int
     last_sequence: int
@@ -58,9 +60,9 @@ class ProducerTable:
         return len(self._producers)
 
     def check(self, header: Header) -> Appended | None:
-        """The earlier append if `header`'s batch is in the log already, None if it may be appended now.
+        """Return the original append if the batch is a duplicate, or None if it may be appended.
 
-        Raises ProtocolError with INVALID_PRODUCER_EPOCH or OUT_OF_ORDER_SEQUENCE_NUMBER.
+        Raise ProtocolError with INVALID_PRODUCER_EPOCH or OUT_OF_ORDER_SEQUENCE_NUMBER if it is neither.
         """
         producer = self._producers.get(header.producer_id)
         if header.producer_id < 0 or producer is None:
@@ -81,7 +83,7 @@ class ProducerTable:
         return None
 
     def record(self, header: Header) -> None:
-        """Note a batch that is in the log, with the header it has there."""
+        """Register a batch that is in the log. `header` is the header as stored, with its final offset."""
         if header.producer_id < 0:
             return
         producer = self._producers.pop(header.producer_id, None)
@@ -97,11 +99,11 @@ class ProducerTable:
             del self._producers[next(iter(self._producers))]
 
     def batches(self) -> frozenset[int]:
-        """Base offsets of all batches that the table remembers."""
-        return frozenset(batch.base_offset for each in self._producers.values() for batch in each.batches)
+        """Return the base offsets of all batches in the table."""
+        return frozenset(batch.base_offset for producer in self._producers.values() for batch in producer.batches)
 
     def to_bytes(self) -> bytes:
-        """The whole table, longest silent first."""
+        """Serialize the table, with the least recently active producer first."""
         parts = [_COUNT.pack(len(self._producers))]
         for producer_id, producer in self._producers.items():
             parts.append(_ENTRY.pack(producer_id, producer.epoch, len(producer.batches)))
@@ -110,7 +112,7 @@ class ProducerTable:
 
     @classmethod
     def from_bytes(cls, data: bytes, producers_max: int = PRODUCERS_MAX) -> ProducerTable:
-        """What `to_bytes` gave; DecodeError for anything else."""
+        """Parse the output of `to_bytes()`. Raise DecodeError if it is malformed."""
         table = cls(producers_max)
         try:
             (count,) = _COUNT.unpack_from(data)

@@ -1,18 +1,20 @@
-"""Opening a partition's directory after whatever happened to it: what is whole stays, the rest is cut.
+"""Crash recovery for a partition's directory: keep every intact batch and truncate the rest.
 
-For each segment in order: its seal, where there is one to rely on, speaks for the bytes it covers; what follows is
-scanned with checksums up to the first batch that is torn, damaged or out of sequence. The file is cut there. Segments
-behind a cut cannot have been acknowledged (a round of syncs goes in order of offsets) unless the disk lost what it had
-synced, so they are not deleted but set aside as `.cut` files and reported; likewise segments that end below the
-partition's log start, since an offset must never be given twice. Before a gap that ends at or below the log start are
-files that had been deleted, and that a loss of power brought back: they go.
+Segments are processed in order. A valid summary is trusted for the bytes that it covers. The remaining bytes are
+scanned with checksums, and the file is truncated at the first batch that is torn, corrupt or out of sequence.
 
-Compaction replaces segments by one rename: a file of a higher generation stands for all files whose base offsets lie
-within it. What a crash left of those, or of one that was not finished, is removed here.
+Sync rounds proceed in offset order, so segments after a truncation were never acknowledged, unless the disk lost synced
+data. They are therefore not deleted, but renamed to `.cut` and reported. The same happens if the segments end below the
+log start offset, because an offset must never be assigned twice. If a gap ends at or below the log start offset, the
+files before it had been deleted and reappeared after a power loss; they are deleted again.
 
-**Delivery**: every batch that was acknowledged with acks=all, or served to a reader, is found again. Batches that were
-written but not yet synced may be found too; they are synced before anything is served.
-**Bounds**: one seal and one window of a scan in memory at a time.
+Compaction replaces segments with one rename: a file of a higher generation supersedes all files whose base offsets lie
+within it. Recovery deletes superseded files and unfinished compaction output.
+
+Guarantees: every batch that was acknowledged with acks=all or served to a consumer is recovered. Batches that were
+written but not synced may be recovered too; they are synced before anything is served.
+
+Limits: memory holds one summary and one scan buffer at a time.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ SET_ASIDE = ".cut"
 
 @dataclass
 class Recovered:
-    """A partition's segments, the last one open; bytes cut off and scanned; how many files lie there set aside."""
+    """The result of recovery. The last segment is open. `set_aside` is the number of `.cut` files in the directory."""
 
     segments: list[Segment]
     producers: ProducerTable
@@ -48,47 +50,48 @@ class Recovered:
 
 
 def recover(directory: Path, log_start_offset: int) -> Recovered:
-    """Open what is in `directory` (created when absent); an empty partition starts at `log_start_offset`.
+    """Recover the partition in `directory`, creating it if needed. An empty partition starts at `log_start_offset`.
 
-    The directory's own name is the caller's to sync, once for all that it opens; new names in it are the first round's.
+    The caller syncs the parent directory, once for all partitions. New files in `directory` are synced by the first
+    sync round.
     """
     directory.mkdir(parents=True, exist_ok=True)
     names = _newest(directory)
-    found = Recovered([], ProducerTable())
+    recovered = Recovered([], ProducerTable())
     superseded: list[tuple[int, int]] = []
     for number, (base, generation) in enumerate(names):
-        if found.segments:
-            before = found.segments[-1]
-            if before.generation and base < before.next_offset:
+        if recovered.segments:
+            previous = recovered.segments[-1]
+            if previous.generation and base < previous.next_offset:
                 superseded.append((base, generation))
                 continue
-            _finish(found)
-        whole = _recover_segment(found, directory, base, generation)
-        rest = [name for name in names[number + 1 :] if not (generation and name[0] < _next_offset(found))]
-        if rest and not (whole and _next_offset(found) == rest[0][0]):
-            if rest[0][0] <= log_start_offset:
-                _forget(found)
+            _finish(recovered)
+        intact = _recover_segment(recovered, directory, base, generation)
+        later = [name for name in names[number + 1 :] if not (generation and name[0] < _next_offset(recovered))]
+        if later and not (intact and _next_offset(recovered) == later[0][0]):
+            if later[0][0] <= log_start_offset:
+                _forget(recovered)
                 continue
-            _set_aside(found, directory, rest)
+            _set_aside(recovered, directory, later)
             break
     crash_point("log.recover.read")
     _remove(directory, superseded)
-    if found.segments and _next_offset(found) < log_start_offset:
-        found.segments[-1].close()
-        _set_aside(found, directory, [(segment.base_offset, segment.generation) for segment in found.segments])
-        found.segments.clear()
-    if not found.segments:
+    if recovered.segments and _next_offset(recovered) < log_start_offset:
+        recovered.segments[-1].close()
+        _set_aside(recovered, directory, [(segment.base_offset, segment.generation) for segment in recovered.segments])
+        recovered.segments.clear()
+    if not recovered.segments:
         segment = Segment(directory, log_start_offset)
         segment.open(create=True)
-        found.segments.append(segment)
-    # Also those of earlier starts: one that was killed behind the last of them has told nobody.
-    found.set_aside = sum(name.endswith(SET_ASIDE) for name in os.listdir(directory))
-    return found
+        recovered.segments.append(segment)
+    # Count the `.cut` files of earlier runs too, because a run may have been killed before it reported them.
+    recovered.set_aside = sum(name.endswith(SET_ASIDE) for name in os.listdir(directory))
+    return recovered
 
 
 def _newest(directory: Path) -> list[tuple[int, int]]:
-    """(base offset, generation) of the segments, the newest generation of each base; older and unfinished files go."""
-    found: dict[int, int] = {}
+    """Return (base offset, newest generation) for each segment, and delete older generations and unfinished files."""
+    generations: dict[int, int] = {}
     older: list[tuple[int, int]] = []
     with os.scandir(directory) as entries:
         names = {entry.name for entry in entries}
@@ -102,16 +105,16 @@ def _newest(directory: Path) -> list[tuple[int, int]]:
                 crash_point("log.start.unfinished.after")
             continue
         base, generation = parsed
-        have = found.setdefault(base, generation)
-        if have != generation:
-            older.append((base, min(have, generation)))
-            found[base] = max(have, generation)
+        existing = generations.setdefault(base, generation)
+        if existing != generation:
+            older.append((base, min(existing, generation)))
+            generations[base] = max(existing, generation)
     _remove(directory, older)
-    return sorted(found.items())
+    return sorted(generations.items())
 
 
 def _remove(directory: Path, names: list[tuple[int, int]]) -> None:
-    """Remove segments that another one stands for; the name of that one is made durable before."""
+    """Delete superseded segments, after syncing the directory so that their replacement is durable."""
     if not names:
         return
     sync_folder(directory)
@@ -123,55 +126,53 @@ def _remove(directory: Path, names: list[tuple[int, int]]) -> None:
         segment.seal_path.unlink(missing_ok=True)
 
 
-def _finish(found: Recovered) -> None:
-    """The segment before the next one is complete: seal it, unless it is, and close it."""
-    segment = found.segments[-1]
-    if found.sealed_size < segment.size:
-        # A seal only saves time on the next start: a full disk does not keep the log from starting.
+def _finish(recovered: Recovered) -> None:
+    """Close the segment that was recovered last, first writing its summary if that is missing or incomplete."""
+    segment = recovered.segments[-1]
+    if recovered.sealed_size < segment.size:
+        # A summary only makes the next start faster, so a full disk must not prevent this one.
         with contextlib.suppress(OSError):
-            store_seal(segment.seal_path, segment.seal(found.producers.to_bytes()))
+            store_seal(segment.seal_path, segment.seal(recovered.producers.to_bytes()))
     segment.close()
     segment.drop_index()
 
 
-def _forget(found: Recovered) -> None:
-    """All of these lie below the log start and were deleted: a loss of power has brought some of them back."""
-    for segment in found.segments:
+def _forget(recovered: Recovered) -> None:
+    """Delete the segments recovered so far. They lie below the log start offset and reappeared after a power loss."""
+    for segment in recovered.segments:
         segment.close()
         crash_point("log.start.deleted.before")
         segment.path.unlink()
         crash_point("log.start.deleted.after")
         segment.seal_path.unlink(missing_ok=True)
-    found.segments.clear()
+    recovered.segments.clear()
 
 
-def _next_offset(found: Recovered) -> int:
-    return found.segments[-1].next_offset
+def _next_offset(recovered: Recovered) -> int:
+    return recovered.segments[-1].next_offset
 
 
-def _recover_segment(found: Recovered, directory: Path, base: int, generation: int) -> bool:
-    """Add the segment at `base`; False when bytes had to be cut off it."""
+def _recover_segment(recovered: Recovered, directory: Path, base: int, generation: int) -> bool:
+    """Recover the segment at `base` and add it to `recovered`. Return False if damaged bytes had to be truncated."""
     segment = Segment(directory, base, SparseIndex(), generation=generation)
     size = segment.path.stat().st_size
-    seal = load_seal(segment.seal_path, base, size)
-    if seal is not None:
-        found.producers = ProducerTable.from_bytes(seal.producers)
-        segment = Segment(directory, base, SparseIndex.from_bytes(seal.index), generation=generation)
-        segment.size, segment.next_offset, segment.max_timestamp = (
-            seal.size,
-            seal.next_offset,
-            segment.index.max_timestamp,
-        )
+    summary = load_seal(segment.seal_path, base, size)
+    if summary is not None:
+        recovered.producers = ProducerTable.from_bytes(summary.producers)
+        segment = Segment(directory, base, SparseIndex.from_bytes(summary.index), generation=generation)
+        segment.size = summary.size
+        segment.next_offset = summary.next_offset
+        segment.max_timestamp = segment.index.max_timestamp
     segment.open()
-    found.segments.append(segment)
-    found.sealed_size = segment.size
+    recovered.segments.append(segment)
+    recovered.sealed_size = segment.size
     if segment.size < size:
-        found.bytes_scanned += size - segment.size
+        recovered.bytes_scanned += size - segment.size
         # After a failed sync the page cache can hold what the disk does not: drop it, so that the scan reads the disk.
         os.posix_fadvise(segment.descriptor, segment.size, 0, os.POSIX_FADV_DONTNEED)
         for _, header in segment.scan(segment.descriptor, segment.size, size, segment.next_offset):
             segment.note(header)
-            found.producers.record(header)
+            recovered.producers.record(header)
         if _is_zeros(segment.descriptor, segment.size, size):
             os.ftruncate(segment.descriptor, segment.size)
             size = segment.size
@@ -179,7 +180,7 @@ def _recover_segment(found: Recovered, directory: Path, base: int, generation: i
             crash_point("log.recover.before_cut")
             os.ftruncate(segment.descriptor, segment.size)
             crash_point("log.recover.cut")
-            found.bytes_cut += size - segment.size
+            recovered.bytes_cut += size - segment.size
         os.fsync(segment.descriptor)
         sync_folder(directory)
     segment.synced_size = segment.size
@@ -187,7 +188,7 @@ def _recover_segment(found: Recovered, directory: Path, base: int, generation: i
 
 
 def _is_zeros(descriptor: int, start: int, end: int) -> bool:
-    """Whether nothing was written there: a segment that is written to has room at its end."""
+    """Return True if the range contains only zeros, which is the space that an active segment preallocates."""
     while start < end:
         content = os.pread(descriptor, min(AHEAD_BYTES, end - start), start)
         if not content or content.count(0) < len(content):
@@ -196,10 +197,11 @@ def _is_zeros(descriptor: int, start: int, end: int) -> bool:
     return True
 
 
-def _set_aside(found: Recovered, directory: Path, names: list[tuple[int, int]]) -> None:
+def _set_aside(recovered: Recovered, directory: Path, names: list[tuple[int, int]]) -> None:
+    """Rename the segments to `.cut`, and delete their summaries."""
     for base, generation in names:
         segment = Segment(directory, base, generation=generation)
-        found.bytes_cut += segment.path.stat().st_size
+        recovered.bytes_cut += segment.path.stat().st_size
         crash_point("log.start.aside.before")
         segment.seal_path.unlink(missing_ok=True)
         segment.path.rename(segment.path.with_suffix(SET_ASIDE))

@@ -1,12 +1,12 @@
-"""Requests cut out of the bytes of one connection. Pure: bytes in, frames out.
+"""Split the byte stream of one connection into request frames. This module does no I/O.
 
-A frame is an int32 length and that many bytes, of which the first two are the api key. Bytes arrive in a buffer that
-all connections share (one reads at a time), and what is not a whole frame yet is copied out of it; so an idle
-connection holds nothing. A frame beyond BACKLOG_BYTES is collected in a buffer of its own.
+A frame is an int32 length followed by that many bytes, of which the first two are the API key. All connections read
+into one shared buffer, one at a time, and leftover bytes are copied out of it. An idle connection therefore holds no
+buffer. A frame larger than BACKLOG_BYTES is collected in a buffer of its own.
 
-**Delivery**: each byte is in exactly one frame, in order. **Bounds**: a frame is refused by its length before anything
-of it is kept. A connection holds BACKLOG_BYTES, and one large frame, for all of which it takes shared `Room` first:
-who holds some never waits for more. Memory is taken for PIECE_BYTES of it, and for the rest once that much has come.
+Limits: an oversized frame is rejected by its length, before it is buffered. A connection holds at most BACKLOG_BYTES
+and one large frame. It acquires the memory budget for the whole large frame in advance, so it never waits for more
+while holding some. Only INITIAL_ALLOCATION_BYTES are allocated until that much of the frame has arrived.
 """
 
 from __future__ import annotations
@@ -28,13 +28,17 @@ _NO_BYTES = memoryview(b"")
 
 
 class Frames:
-    """`shared` has BACKLOG_BYTES; `allowed(api key)` is the largest length of a frame of that kind."""
+    """Assembles the frames of one connection.
+
+    `shared` is the common read buffer of BACKLOG_BYTES. `allowed(api_key)` returns the maximum frame length for that
+    request type.
+    """
 
     def __init__(self, shared: memoryview, allowed: Callable[[int], int], room: Room) -> None:
         self._shared = shared
         self._allowed = allowed
         self.room = room
-        """Where large frames are held; to be changed only while none is."""
+        """The memory budget for large frames. Change it only while no large frame is buffered."""
         self._kept = _NO_BYTES
         self._start = 0
         self._borrowed = False
@@ -43,7 +47,7 @@ class Frames:
         self._filled = 0
         self.waits_for_room = False
         self.taken = 0
-        """Frames so far."""
+        """The number of frames returned so far."""
         self.bytes_in = 0
 
     @property
@@ -52,24 +56,24 @@ class Frames:
 
     @property
     def held(self) -> int:
-        """Bytes of the shared room that are in use here."""
+        """The bytes of the memory budget that this connection holds."""
         return 0 if self._large is None else self._length
 
     @property
     def is_empty(self) -> bool:
-        """Whether all that came was taken."""
+        """Whether no received bytes are buffered."""
         return self._large is None and not self._have
 
     @property
     def is_full(self) -> bool:
-        """Whether no more bytes can be taken before a frame is, or before there is room."""
+        """Whether reading must pause until a frame is consumed or the memory budget has space."""
         if self._large is not None:
             return self._filled == len(self._large)
         return self.waits_for_room or self._have >= BACKLOG_BYTES
 
     @property
     def is_part(self) -> bool:
-        """Whether a frame has begun whose rest has not come."""
+        """Whether the next frame has started to arrive but is incomplete."""
         if self._large is not None:
             return self._filled < self._length
         if self._have < _LENGTH_BYTES:
@@ -78,13 +82,13 @@ class Frames:
         return self._have < _LENGTH_BYTES + int(length)
 
     def space(self) -> memoryview:
-        """Where the next bytes go; not empty unless `is_full`."""
+        """Return the buffer for the next read. It is empty only if `is_full`."""
         if self._large is not None:
             return self._large[self._filled :]
         return self._shared[: BACKLOG_BYTES - self._have]
 
     def received(self, size: int) -> None:
-        """`size` bytes were put into `space()`."""
+        """Record that `size` bytes were written to the buffer from `get_buffer()`."""
         self.bytes_in += size
         if self._large is not None:
             self._filled += size
@@ -92,17 +96,23 @@ class Frames:
             self._kept = memoryview(bytes(self._kept[self._start :]) + bytes(self._shared[:size]))
             self._start = 0
         else:
-            self._kept, self._start, self._borrowed = self._shared[:size], 0, True
+            self._kept = self._shared[:size]
+            self._start = 0
+            self._borrowed = True
 
     def keep(self) -> None:
-        """Copy what is left out of the shared buffer; to be called before another connection reads."""
+        """Copy the unconsumed bytes out of the shared buffer. Call this before another connection reads."""
         if self._borrowed:
-            self._kept, self._start, self._borrowed = memoryview(bytes(self._kept[self._start :])), 0, False
+            self._kept = memoryview(bytes(self._kept[self._start :]))
+            self._start = 0
+            self._borrowed = False
         elif not self._have:
             self._kept, self._start = _NO_BYTES, 0
 
     def next_key(self) -> int | None:
-        """The api key of the next frame when it is whole; DecodeError when what comes cannot be a request."""
+        """Return the API key of the next frame if it is complete, else None. Raise DecodeError if its length is
+        invalid.
+        """
         if self._large is not None:
             return self._next_large()
         if self._have < _LENGTH_AND_KEY.size:
@@ -121,7 +131,7 @@ class Frames:
         return None
 
     def take(self) -> memoryview:
-        """The frame that `next_key` told of, without its length; valid until the next call of anything here."""
+        """Return the frame that `next_key()` announced, without its length prefix. It is valid until the next call."""
         self.taken += 1
         if self._large is not None:
             frame, self._large = self._large, None
@@ -133,9 +143,12 @@ class Frames:
         return self._kept[begin : self._start]
 
     def drop(self) -> None:
-        """Give back all that is held."""
-        held, self._large, self._kept, self._start = self.held, None, _NO_BYTES, 0
-        self.room.give(held)
+        """Discard the buffered bytes, and release their memory budget."""
+        budget_bytes = self.held
+        self._large = None
+        self._kept = _NO_BYTES
+        self._start = 0
+        self.room.give(budget_bytes)
 
     def _begin_large(self, length: int) -> None:
         self.waits_for_room = not self.room.take(length)
@@ -145,23 +158,25 @@ class Frames:
         begin = self._start + _LENGTH_BYTES
         self._filled = len(self._kept) - begin
         self._large[: self._filled] = self._kept[begin:]
-        self._kept, self._start, self._borrowed = _NO_BYTES, 0, False
+        self._kept = _NO_BYTES
+        self._start = 0
+        self._borrowed = False
 
     def _next_large(self) -> int | None:
         assert self._large is not None
         if self._filled == self._length:
             return int.from_bytes(self._large[:2], "big", signed=True)
         if self._filled == len(self._large):
-            whole = memoryview(bytearray(self._length))
-            whole[: self._filled] = self._large
-            self._large = whole
+            full_buffer = memoryview(bytearray(self._length))
+            full_buffer[: self._filled] = self._large
+            self._large = full_buffer
         return None
 
 
 def _hint(head: bytes) -> str:
-    """What it is instead, where that can be told."""
+    """Return a hint for the error message if `head` looks like TLS or HTTP, otherwise ""."""
     if head.startswith(b"\x16\x03"):
-        return " (this is TLS, and this log has no identity; give both sides one, or neither)"
+        return " (this is TLS, but the log has no certificate; set `identity` on both sides or on neither)"
     if head[:4] in {b"GET ", b"HEAD", b"POST", b"PUT ", b"OPTI"}:
         return " (this is HTTP; the log speaks the Kafka protocol)"
     return ""

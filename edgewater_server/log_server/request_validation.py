@@ -1,10 +1,11 @@
-"""The shape of a request, checked before it is decoded: lengths, counts, nulls, tags. Pure.
+"""Check the lengths, counts, nulls and tagged fields of a request before it is decoded.
 
-The decoder of the library makes an object for each element that a count promises, cuts texts that end early, and
-copies the rest of the request for each group of tagged fields. So this walk comes first: it makes no objects.
+kafka-python's decoder creates an object for each element that a count claims, silently shortens truncated strings, and
+copies the rest of the request for each group of tagged fields. This check runs first and builds no objects, so a
+malformed request is rejected cheaply.
 
-**Bounds**: at most ELEMENTS_MAX elements (array items and tagged fields) in a request; the walk takes time in
-proportion to them, whatever the request says.
+Limits: a request has at most ELEMENTS_MAX elements (array items and tagged fields). The time for the check is
+proportional to their number, whatever the request claims.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ __all__ = ["ELEMENTS_MAX", "TAGGED_MAX", "Array", "Plan", "Tags", "Text", "check
 ELEMENTS_MAX = 50_000
 """Enough for a fetch of 20,000 partitions of as many topics."""
 TAGGED_MAX = 16
-"""Structures of one request that have tagged fields."""
+"""The maximum number of structures with tagged fields in one request."""
 _SHORT, _INT = struct.Struct(">h"), struct.Struct(">i")
 _VARINT_BYTES_MAX = 5
 
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """A string, or bytes when `wide`; compact lengths are varints that are one more."""
+    """A string field, or a bytes field if `wide`. A `compact` length is a varint holding the length plus one."""
 
     wide: bool
     compact: bool
@@ -36,7 +37,7 @@ class Text:
 
 @dataclass(frozen=True, slots=True)
 class Array:
-    """Elements of one plan."""
+    """An array whose elements all have the layout `element`."""
 
     compact: bool
     nullable: bool
@@ -45,34 +46,34 @@ class Array:
 
 @dataclass(frozen=True, slots=True)
 class Tags:
-    """Tagged fields."""
+    """A group of tagged fields."""
 
 
 Plan = tuple["int | Text | Array | Tags", ...]
-"""What follows what: a number of bytes, a text, an array, tagged fields."""
+"""The fields of a structure in wire order. An int stands for that many bytes of fixed-size fields."""
 
 
 def joined(steps: Iterable[int | Text | Array | Tags]) -> Plan:
-    """The plan of these steps, with neighbouring numbers of bytes in one."""
-    plan: list[int | Text | Array | Tags] = []
+    """Return `steps` as a layout in which adjacent fixed-size fields are merged."""
+    layout: list[int | Text | Array | Tags] = []
     for step in steps:
-        before = plan[-1] if plan else None
-        if isinstance(step, int) and isinstance(before, int):
-            plan[-1] = before + step
+        previous = layout[-1] if layout else None
+        if isinstance(step, int) and isinstance(previous, int):
+            layout[-1] = previous + step
         else:
-            plan.append(step)
-    return tuple(plan)
+            layout.append(step)
+    return tuple(layout)
 
 
 def check_shape(plan: Plan, frame: memoryview, position: int) -> int:
-    """DecodeError unless `frame` from `position` on holds what `plan` says, and not too much of it.
+    """Raise DecodeError unless `frame`, from `position` on, matches `plan` and stays within the limits.
 
-    Gives the position after the tagged fields that `plan` begins with, which belong to the header; or `position`.
+    Return the position of the request body. That is `position`, unless `plan` starts with the header's tagged fields.
     """
-    walk = _Walk(frame)
+    validator = _Walk(frame)
     try:
-        body = walk.go(plan[:1], position) if plan and isinstance(plan[0], Tags) else position
-        walk.go(plan, position)
+        body = validator.go(plan[:1], position) if plan and isinstance(plan[0], Tags) else position
+        validator.go(plan, position)
         return body
     except (struct.error, IndexError):
         raise DecodeError("request ends early") from None
@@ -108,7 +109,7 @@ class _Walk:
             raise DecodeError(f"request says it has more than {ELEMENTS_MAX} elements; ask for fewer at once")
 
     def _size(self, step: Text | Array, position: int) -> tuple[int, int]:
-        """The number that begins a text or an array (0 for null), and the position after it."""
+        """Return the length prefix of a string or array (0 for null), and the position after it."""
         if step.compact:
             size, position = self._varint(position)
             size -= 1
@@ -117,7 +118,7 @@ class _Walk:
         else:
             size, position = _INT.unpack_from(self._frame, position)[0], position + 4
         if size < -1 or (size == -1 and not step.nullable):
-            raise DecodeError(f"request has a length of {size} where one of {0 - step.nullable} or more belongs")
+            raise DecodeError(f"request has a length of {size}; expected {0 - step.nullable} or more")
         return max(0, size), position
 
     def _array(self, step: Array, position: int) -> int:
@@ -151,4 +152,4 @@ class _Walk:
             value |= (byte & 0x7F) << (7 * count)
             if byte < 0x80:
                 return value, position
-        raise DecodeError("request has a number that does not end")
+        raise DecodeError("request has a varint that is too long")

@@ -1,15 +1,16 @@
-"""One segment file: record batches from `base_offset` on, as they are on the wire.
+"""One segment file: the record batches from `base_offset` on, in their wire format.
 
-In a segment of generation 0, which was appended to, each batch goes on where the one before it ended. Compaction writes
-segments of a higher generation: batches may be missing between others, never the last one, so that a segment still ends
-where the next one begins.
+Appends create segments of generation 0, whose offsets are contiguous. Compaction writes segments of a higher
+generation, in which batches may be missing. The last batch is always present, so a segment still ends where the next
+one begins.
 
-The segment that is written to ends in zeros, AHEAD_BYTES at most: a sync after which the file is no longer than before
-costs the disk one block, and not those of the file system's journal.
+The active segment ends in up to PREALLOCATE_BYTES of zeros. A sync that does not change the file's length writes only
+the data block, and not the file system's journal.
 
-**Delivery**: bytes are appended at the end only; what `synced_size` covers has been through fdatasync. After a crash
-the file may end in zeros or a torn batch, which `recovery.py` cuts. **Bounds**: a reader gets at most the bytes it
-asks for, or one whole batch; scanning holds SCAN_BYTES or one batch at a time.
+Guarantees: bytes are only appended. The first `synced_size` bytes have been through fdatasync. After a crash the file
+may end in zeros or a torn batch, which `recovery.py` truncates.
+
+Limits: a read returns at most the requested bytes, or one batch. A scan holds SCAN_BYTES or one batch at a time.
 """
 
 from __future__ import annotations
@@ -32,27 +33,27 @@ __all__ = ["AHEAD_BYTES", "CLEANED", "Segment", "parse_name", "scan", "segment_p
 SCAN_BYTES = 1 << 20
 AHEAD_BYTES = 64 * 1024
 CLEANED = ".cleaned"
-"""Suffix of a file that compaction has not finished."""
+"""The suffix of a compacted file that has not been renamed into place."""
 _WALK_BYTES = 32 * 1024
 _NAME = re.compile(r"(\d{20})(?:\.(\d{1,9}))?\.log")
 
 
 def segment_path(directory: Path, base_offset: int, generation: int = 0) -> Path:
-    """`<directory>/<base offset, 20 digits>[.<generation>].log`, so that names sort as offsets do."""
+    """Return `<directory>/<base offset, 20 digits>[.<generation>].log`. These names sort in offset order."""
     return directory / (f"{base_offset:020d}.{generation}.log" if generation else f"{base_offset:020d}.log")
 
 
 def parse_name(name: str) -> tuple[int, int] | None:
-    """(base offset, generation) of a segment's file name; None for any other name."""
+    """Return (base offset, generation) for a segment's file name, or None for any other name."""
     match = _NAME.fullmatch(name)
     return (int(match[1]), int(match[2] or 0)) if match else None
 
 
 def scan(descriptor: int, start: int, end: int, next_offset: int, *, gaps: bool) -> Iterator[tuple[int, Header]]:
-    """(position, header) of each intact batch from `start`; stops before the first byte that is not part of one.
+    """Yield (position, header) for each batch from `start`, stopping at the first one that is not intact.
 
-    A batch is intact when it is whole, its checksum matches and it goes on where the one before it ended; with `gaps`
-    (a compacted segment) it may also begin later.
+    A batch is intact if it is complete, its checksum matches, and its offsets continue those of the previous batch.
+    With `gaps`, for a compacted segment, it may also start at a later offset.
     """
     window, window_start = b"", start
     position = start
@@ -78,7 +79,7 @@ def scan(descriptor: int, start: int, end: int, next_offset: int, *, gaps: bool)
 
 
 class Segment:
-    """A segment with what is known about it; the last one of a partition holds its file open for appending."""
+    """A segment file and its metadata. The active segment of a partition keeps its file open for appending."""
 
     def __init__(
         self, directory: Path, base_offset: int, index: SparseIndex | None = None, *, generation: int = 0
@@ -91,14 +92,14 @@ class Segment:
         self.size = 0
         self.synced_size = 0
         self._length = 0
-        """Of the file, as far as it was written here."""
+        """The length of the file including preallocated zeros, as far as this process has written it."""
         self.max_timestamp = -1
         self.descriptor = -1
         self._index = index
         self._first_timestamp: int | None = None
 
     def open(self, *, create: bool = False) -> None:
-        """Open for reading and appending; with `create` the file must not exist yet, and no old seal stays."""
+        """Open the file for reading and appending. With `create`, it must not exist, and a stale summary is deleted."""
         if create:
             self.seal_path.unlink(missing_ok=True)
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
@@ -107,28 +108,30 @@ class Segment:
             self._index = SparseIndex()
 
     def close(self) -> None:
-        """Close the file; reading opens it again for each read."""
+        """Close the file. Later reads open it temporarily."""
         if self.descriptor >= 0:
-            with suppress(OSError):  # the next start does it
+            with suppress(OSError):  # Recovery trims the file if this fails.
                 self.finish()
             os.close(self.descriptor)
             self.descriptor = -1
 
     def finish(self) -> None:
-        """Cut the zeros off that nothing will take the place of; OSError."""
+        """Truncate the preallocated zeros. Raise OSError if that fails."""
         if self._length > self.size:
             os.ftruncate(self.descriptor, self.size)
             self._length = self.size
 
     @property
     def index(self) -> SparseIndex:
-        """The index, from the seal or by a scan when it is not in memory."""
+        """The sparse index. If it is not in memory, it is loaded from the summary or rebuilt by a scan."""
         if self._index is None:
             self._index = self._load_index()
         return self._index
 
     def seal(self, producers: bytes) -> Seal:
-        """The seal of all bytes so far, to be stored once they are synced; `producers` as of their end."""
+        """Summarize the bytes written so far, with the producer table at that point. Store it only after they are
+        synced.
+        """
         return Seal(
             base_offset=self.base_offset,
             size=self.size,
@@ -138,14 +141,14 @@ class Segment:
         )
 
     def drop_index(self) -> None:
-        """Give the index's memory back; the next read loads it again."""
+        """Free the index of a closed segment. The next read loads it again."""
         if self.descriptor < 0:
             self._index = None
 
     def _load_index(self) -> SparseIndex:
-        seal = load_seal(self.seal_path, self.base_offset, self.size)
-        if seal is not None and seal.size == self.size:
-            return SparseIndex.from_bytes(seal.index)
+        summary = load_seal(self.seal_path, self.base_offset, self.size)
+        if summary is not None and summary.size == self.size:
+            return SparseIndex.from_bytes(summary.index)
         index = SparseIndex()
         descriptor = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -158,12 +161,12 @@ class Segment:
     def scan(
         self, descriptor: int, start: int, end: int, next_offset: int | None = None
     ) -> Iterator[tuple[int, Header]]:
-        """As the function `scan`, for this segment's generation; from its beginning unless `next_offset` is given."""
+        """Run `scan_batches` on this segment, expecting `next_offset` (by default the base offset) at `start`."""
         first = self.base_offset if next_offset is None else next_offset
         return scan(descriptor, start, end, first, gaps=self.generation > 0)
 
     def first_timestamp(self) -> int:
-        """The largest timestamp of the first batch, read once; -1 when there is none, or its header is damaged."""
+        """Return the first batch's maximum timestamp (cached), or -1 if there is no batch or its header is corrupt."""
         if self._first_timestamp is None and self.synced_size:
             try:
                 self._first_timestamp = parse_header(self.read_at(0, HEADER_BYTES)).max_timestamp
@@ -172,7 +175,7 @@ class Segment:
         return -1 if self._first_timestamp is None else self._first_timestamp
 
     def append(self, packed_header: bytes, header: Header, batch: memoryview) -> None:
-        """Write one batch at the end. After an OSError the file is cut to its length before, where the disk lets it."""
+        """Append one batch. On OSError, truncate the file to its previous size if possible, and re-raise."""
         crash_point("log.append.before")
         parts: list[bytes | memoryview] = [packed_header, batch[HEADER_BYTES:]]
         written, total = 0, header.size
@@ -188,14 +191,14 @@ class Segment:
         if self.size + total > self._length:
             self._length = self.size + total
             if total < AHEAD_BYTES:
-                # Without room for it the file grows with each batch.
+                # If there is no space to preallocate, the file grows with each batch instead.
                 with suppress(OSError):
                     self._length += os.pwrite(self.descriptor, bytes(AHEAD_BYTES), self._length)
         crash_point("log.append.after")
         self.note(header)
 
     def note(self, header: Header) -> None:
-        """Count a batch that is in the file at the present end."""
+        """Update the index, size and offsets for a batch that has been written at the end of the file."""
         if not self.size:
             self._first_timestamp = header.max_timestamp
         self.index.add(header.base_offset, self.size, header.max_timestamp)
@@ -204,7 +207,7 @@ class Segment:
         self.next_offset = header.next_offset
 
     def read_at(self, position: int, length: int) -> bytes:
-        """Up to `length` bytes from `position`, no more than were synced."""
+        """Read up to `length` synced bytes from `position`."""
         length = min(length, self.synced_size - position)
         if length <= 0:
             return b""
@@ -217,7 +220,7 @@ class Segment:
             os.close(descriptor)
 
     def _walk(self, position: int) -> Iterator[tuple[int, Header]]:
-        """(position, header) of the batches from `position` up to the synced end, without looking at checksums."""
+        """Yield (position, header) for the synced batches from `position` on, without verifying checksums."""
         window, window_start = b"", position
         while position < self.synced_size:
             offset = position - window_start
@@ -228,14 +231,14 @@ class Segment:
             position += header.size
 
     def locate(self, offset: int) -> int:
-        """Position of the batch that holds `offset`; the synced end if it is behind it."""
+        """Return the position of the batch that contains `offset`, or the synced size if `offset` is beyond it."""
         for position, header in self._walk(self.index.position_before(offset)):
             if header.next_offset > offset:
                 return position
         return self.synced_size
 
     def read(self, position: int, bytes_max: int, *, whole_first: bool) -> bytes:
-        """Whole batches from `position`, at most `bytes_max`; with `whole_first` the first one whatever its size."""
+        """Read complete batches from `position`, up to `bytes_max`. With `whole_first`, the first may be larger."""
         limit = position + bytes_max
         if limit >= self.synced_size:
             return self.read_at(position, bytes_max)
@@ -251,7 +254,7 @@ class Segment:
         return self.read_at(position, end - position)
 
     def first_at(self, timestamp_ms: int) -> tuple[int, int] | None:
-        """(offset, timestamp) of the first record not older than `timestamp_ms` among the synced ones."""
+        """Return the offset and timestamp of the first synced record at or after `timestamp_ms`, or None."""
         for position, header in self._walk(self.index.position_before_time(timestamp_ms)):
             if header.records and header.max_timestamp >= timestamp_ms:
                 return record_at(header, self.read_at(position, header.size), timestamp_ms)

@@ -1,9 +1,11 @@
-"""The process of the embedded log: opens the store, listens, writes its status, ends cleanly.
+"""The main loop of the embedded log: open the store, accept connections, write the status file, and shut down.
 
-On SIGTERM or SIGINT: stop listening, let the syncs that are wanted finish, seal the last segments, close.
+On SIGTERM or SIGINT the server stops listening, waits up to SHUTDOWN_TIMEOUT_S for pending syncs, writes the summaries
+of the active segments, and closes its files.
 
-**Delivery**: kill -9 at any moment costs nothing that was acknowledged; a clean end also saves the next start its scan.
-**Bounds**: open files (`files.py`); clients (`connections.py`); ending takes at most END_S.
+Guarantees: kill -9 never loses acknowledged data. A clean shutdown also spares the next start its recovery scan.
+
+Limits: see `open_file_limits.py` and `connection_pool.py`.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from edgewater.errors import SettingsError, StopError, quoted
 from edgewater.system.clock import SystemClock
 from edgewater.system.listen_addresses import cannot_listen, is_loopback
 from edgewater.system.status_file import StatusFile
+from edgewater.text.plurals import count_of
 
 from .connection import Connection
 from .connection_pool import Connections
@@ -45,7 +48,7 @@ ACCEPTED_AT_ONCE = 512
 
 
 class _Front(NamedTuple):
-    """What the status says of clients, and of the limit on open files where it is too low."""
+    """The connection pool, the alert about a low open-file limit (or ""), and the TLS admission if TLS is on."""
 
     connections: Connections
     too_few_files: str
@@ -53,31 +56,33 @@ class _Front(NamedTuple):
 
 
 def run(settings: LogSettings) -> int:
-    """Serve until SIGTERM or SIGINT; exit status 0 for a clean end. StopError when the log cannot start."""
+    """Serve until SIGTERM or SIGINT, and return exit status 0. Raise StopError if the log cannot start."""
     give_back_large_blocks()
     return asyncio.run(_serve(settings))
 
 
 def check_settings(settings: LogSettings) -> None:
-    """SettingsError when settings contradict each other."""
+    """Raise SettingsError if the settings contradict each other."""
     if settings.message_bytes_max + REQUEST_FRAME_BYTES > settings.request_bytes_max:
         raise SettingsError(
             f"message_bytes_max of {settings.message_bytes_max} and {REQUEST_FRAME_BYTES} for the request around it "
-            f"exceed request_bytes_max of {settings.request_bytes_max}; raise that one"
+            f"exceed request_bytes_max of {settings.request_bytes_max}; raise request_bytes_max"
         )
-    for name, room, one, size in (
+    for name, budget, limit_name, size in (
         ("incoming_bytes_max", settings.incoming_bytes_max, "request_bytes_max", settings.request_bytes_max),
         ("unsent_bytes_max", settings.unsent_bytes_max, "fetch_bytes_max", settings.fetch_bytes_max),
     ):
-        if room < size:
-            raise SettingsError(f"{name} of {room} has no room for one of {one}, {size}; raise it or lower that one")
+        if budget < size:
+            raise SettingsError(
+                f"{name} of {budget} is less than {limit_name} of {size}; raise the first or lower the second"
+            )
     if settings.session_timeout_min_ms > settings.session_timeout_max_ms:
         message = f"session_timeout_min_ms of {settings.session_timeout_min_ms} exceeds session_timeout_max_ms"
         raise SettingsError(f"{message} of {settings.session_timeout_max_ms}; lower it")
 
 
 def advertised_host(settings: LogSettings) -> str:
-    """What clients are told to connect to; SettingsError when that cannot be known."""
+    """Return the host that clients are told to connect to. Raise SettingsError if it cannot be determined."""
     if settings.advertised_host:
         return settings.advertised_host
     if settings.host in {"", "0.0.0.0", "::"}:  # noqa: S104 - refused here, not bound
@@ -88,19 +93,19 @@ def advertised_host(settings: LogSettings) -> str:
 
 
 async def _serve(settings: LogSettings) -> int:
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     check_settings(settings)
     host = advertised_host(settings)
     files = raise_limit()
-    settings, too_few_files = fitted(settings, files)
-    if too_few_files:
-        _LOG.warning("%s", too_few_files)
+    settings, file_limit_alert = fitted(settings, files)
+    if file_limit_alert:
+        _LOG.warning("%s", file_limit_alert)
     connections = Connections(settings)
     loop = asyncio.get_running_loop()
-    gate = Gate(Path(settings.identity), host, connections, loop) if settings.identity else None
-    durability = Durability(loop)
+    admission = Gate(Path(settings.identity), host, connections, loop) if settings.identity else None
+    committer = Durability(loop)
     try:
-        with _opened(settings, durability, files) as store:
+        with _opened(settings, committer, files) as store:
             broker = Broker(
                 settings=settings,
                 store=store,
@@ -112,20 +117,20 @@ async def _serve(settings: LogSettings) -> int:
                 unsent=connections.unsent,
             )
             check_partitions(store.partitions, settings, files)
-            upkeep = Upkeep(store, settings, broker.clock)
-            front = _Front(connections, too_few_files, gate)
+            maintenance = Upkeep(store, settings, broker.clock)
+            listener = _Front(connections, file_limit_alert, admission)
             try:
-                await _listen(broker, durability, upkeep, front, began_s)
+                await _listen(broker, committer, maintenance, listener, started_s)
             finally:
-                upkeep.close()
+                maintenance.close()
     finally:
-        durability.stop()
+        committer.stop()
     return 0
 
 
-def _opened(settings: LogSettings, durability: Durability, files: int) -> Store:
+def _opened(settings: LogSettings, committer: Durability, files: int) -> Store:
     try:
-        return Store(settings, durability)
+        return Store(settings, committer)
     except OSError as error:
         if error.errno != errno.EMFILE:
             raise
@@ -133,18 +138,23 @@ def _opened(settings: LogSettings, durability: Durability, files: int) -> Store:
         raise StopError(message) from None
 
 
-async def _listen(broker: Broker, durability: Durability, upkeep: Upkeep, front: _Front, began_s: float) -> None:
-    settings, loop, connections, gate = broker.settings, broker.loop, front.connections, front.gate
-    ended = asyncio.Event()
+async def _listen(
+    broker: Broker, committer: Durability, maintenance: Upkeep, listener: _Front, started_s: float
+) -> None:
+    settings = broker.settings
+    loop = broker.loop
+    connections = listener.connections
+    admission = listener.gate
+    stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, ended.set)
+        loop.add_signal_handler(number, stop_requested.set)
 
-    def connection() -> Connection:
+    def create_connection() -> Connection:
         return Connection(broker, connections)
 
     try:
         server = await loop.create_server(
-            connection if gate is None else lambda: Guard(gate, connection),
+            create_connection if admission is None else lambda: Guard(admission, create_connection),
             settings.host,
             settings.port,
             start_serving=False,
@@ -152,51 +162,55 @@ async def _listen(broker: Broker, durability: Durability, upkeep: Upkeep, front:
         )
     except OSError as error:
         raise cannot_listen(settings.host, settings.port, error) from None
-    _check_private([str(each.getsockname()[0]) for each in server.sockets], settings)
+    _check_private([str(sock.getsockname()[0]) for sock in server.sockets], settings)
     broker.port = server.sockets[0].getsockname()[1]
     await server.start_serving()
-    start_s = time.monotonic() - began_s
+    start_s = time.monotonic() - started_s
     _LOG.info("log on %s:%d, directory %s, started in %.2f s", broker.host, broker.port, settings.dir, start_s)
-    caring = loop.create_task(upkeep.run())
+    maintenance_task = loop.create_task(maintenance.run())
     status = StatusFile(Path(settings.run_dir) if settings.run_dir else None, "log")
-    while not ended.is_set():
+    while not stop_requested.is_set():
         connections.sweep(loop.time())
-        if gate is not None:
-            gate.refresh()
-        status.write(**_status(broker, durability, upkeep, front, start_s))
-        if caring.done():
-            caring.result()
+        if admission is not None:
+            admission.refresh()
+        status.write(**_status(broker, committer, maintenance, listener, start_s))
+        if maintenance_task.done():
+            maintenance_task.result()
         try:
             async with asyncio.timeout(STATUS_INTERVAL_S):
-                await ended.wait()
+                await stop_requested.wait()
         except TimeoutError:
             continue
     server.close()
-    caring.cancel()
+    maintenance_task.cancel()
     try:
         async with asyncio.timeout(END_S):
-            await durability.drain()
+            await committer.drain()
     except TimeoutError:
-        _LOG.error("the last syncs took longer than %.0f s; what they cover was not acknowledged", END_S)
+        _LOG.error("the last syncs took longer than %.0f s; their records were not acknowledged", END_S)
     broker.coordinator.close()
     for client in list(connections.open):
         client.close()
     await asyncio.sleep(0)
-    _LOG.info("log ended")
+    _LOG.info("log stopped")
 
 
 def _check_private(addresses: list[str], settings: LogSettings) -> None:
-    """SettingsError before anybody is served in plain text at an address that other machines reach."""
-    open_to_others = [address for address in addresses if not is_loopback(address)]
-    if open_to_others and not settings.identity:
+    """Raise SettingsError if the server would serve plain text on an address that other machines can reach."""
+    external = [address for address in addresses if not is_loopback(address)]
+    if external and not settings.identity:
         raise SettingsError(
             f"host {quoted(settings.host)} can be reached from other machines, and without an identity the log speaks "
             "plain text to anybody; give --identity, the folder with its certificate, or --host 127.0.0.1"
         )
 
 
-def _status(broker: Broker, durability: Durability, upkeep: Upkeep, front: _Front, start_s: float) -> dict[str, Any]:
-    store, counters, connections = broker.store, durability.counters, front.connections
+def _status(
+    broker: Broker, committer: Durability, maintenance: Upkeep, listener: _Front, start_s: float
+) -> dict[str, Any]:
+    store = broker.store
+    counters = committer.counters
+    connections = listener.connections
     return {
         "host": broker.host,
         "port": broker.port,
@@ -209,12 +223,12 @@ def _status(broker: Broker, durability: Durability, upkeep: Upkeep, front: _Fron
         "bytes_cut": store.bytes_cut,
         "bytes_scanned": store.bytes_scanned,
         "files_set_aside": store.set_aside,
-        "records_expired": upkeep.expired.records,
-        "bytes_expired": upkeep.expired.bytes,
-        "compaction_passes": upkeep.counts.passes,
-        "compaction_records_removed": upkeep.counts.records_removed,
-        "compaction_bytes_removed": upkeep.counts.bytes_removed,
-        "compaction_batches_undecodable": upkeep.counts.batches_undecodable,
+        "records_expired": maintenance.expired.records,
+        "bytes_expired": maintenance.expired.bytes,
+        "compaction_passes": maintenance.counts.passes,
+        "compaction_records_removed": maintenance.counts.records_removed,
+        "compaction_bytes_removed": maintenance.counts.bytes_removed,
+        "compaction_batches_undecodable": maintenance.counts.batches_undecodable,
         "groups": len(broker.coordinator.names),
         "connections": len(connections.open),
         "connections_max": broker.settings.connections_max,
@@ -228,27 +242,27 @@ def _status(broker: Broker, durability: Durability, upkeep: Upkeep, front: _Fron
         "sync_failures": counters.failures,
         "sync_seconds_total": round(counters.seconds_total, 6),
         "sync_seconds_max": round(counters.seconds_max, 6),
-        "alarms": _alarms(broker, durability, upkeep, front),
+        "alarms": _alarms(broker, committer, maintenance, listener),
     }
 
 
-def _alarms(broker: Broker, durability: Durability, upkeep: Upkeep, front: _Front) -> list[str]:
-    """What a person has to look at, in words."""
+def _alarms(broker: Broker, committer: Durability, maintenance: Upkeep, listener: _Front) -> list[str]:
+    """Return the service alerts for the status file."""
     store = broker.store
-    clients = front.connections.complaints.alarm(broker.loop.time())
-    identity = front.gate.alarm if front.gate is not None else ""
-    told = [each for each in (front.too_few_files, identity, clients) if each]
-    alarms = [*store.failures[:10], *upkeep.alarms[:10], *told]
+    client_alert = listener.connections.complaints.alarm(broker.loop.time())
+    certificate_alert = listener.gate.alarm if listener.gate is not None else ""
+    listener_alerts = [alert for alert in (listener.too_few_files, certificate_alert, client_alert) if alert]
+    alerts = [*store.failures[:10], *maintenance.alarms[:10], *listener_alerts]
     if store.full:
         limit = broker.settings.bytes_max
-        alarms.append(
+        alerts.append(
             f"{store.usage.bytes} bytes reach bytes_max of {limit}: appends are refused; delete records or raise it"
         )
     if store.set_aside:
-        alarms.append(
-            f"{store.set_aside} segment files are set aside as .cut: the disk lost what it had synced; check it, and "
-            f"move them out of {broker.settings.dir}"
+        alerts.append(
+            f"{count_of(store.set_aside, 'segment file')} set aside as .cut: the disk lost synced data; check it, and "
+            f"move the .cut files out of {broker.settings.dir}"
         )
-    if durability.round_s > SLOW_ROUND_S:
-        alarms.append(f"a sync takes {durability.round_s:.0f} s already; check the disk")
-    return alarms
+    if committer.round_s > SLOW_ROUND_S:
+        alerts.append(f"a sync has been running for {committer.round_s:.0f} s; check the disk")
+    return alerts

@@ -1,7 +1,6 @@
-"""Settings of the embedded log, section `[log]`.
+"""The settings of the embedded log (section `[log]`), which are read once at startup.
 
-**Delivery**: read once at start. Topic settings (retention, timestamps, message size) are not here: they belong to
-the topic and are kept in the catalog. **Bounds**: each number has its own below; what they bound is in their help.
+Per-topic settings such as retention, timestamp type and message size are stored in the catalog; see `topic_config.py`.
 """
 
 from __future__ import annotations
@@ -19,34 +18,34 @@ __all__ = ["LogSettings"]
 class LogSettings:
     """All settings of one log process."""
 
-    dir: Path = setting(Path("log"), help="directory of the log; one process at a time")
+    dir: Path = setting(Path("log"), help="data directory of the log; only one process can use it at a time")
     run_dir: str = setting("", help="directory for the status file `log.json`; empty: none")
     host: str = setting("127.0.0.1", help="address to listen on")
-    port: int = setting(9092, help="TCP port; 0: any free one, found in the status file", minimum=0, maximum=65535)
-    advertised_host: str = setting("", help="host name that clients are told; empty: the address listened on")
+    port: int = setting(9092, help="TCP port; 0: any free port, reported in the status file", minimum=0, maximum=65535)
+    advertised_host: str = setting("", help="host name advertised to clients; empty: the listen address")
     identity: str = setting(
         "",
-        help="folder with its key, certificate and authorities: the log speaks TLS, to services with a certificate; "
+        help="folder with the key, certificate and CA certificates for mutual TLS with services; "
         "empty: plain text, on this machine only",
     )
     segment_bytes: int = setting(
         64 * MIB,
-        help="size at which a segment file is finished; records are deleted by whole segments",
+        help="size at which a new segment file is started; deletion removes whole segments",
         minimum=4 * KIB,
         maximum=1024 * MIB,
     )
-    bytes_max: int = setting(0, help="bytes of all segments at which appends are refused; 0: no limit", minimum=0)
+    bytes_max: int = setting(0, help="total size of all segments at which appends are rejected; 0: no limit", minimum=0)
     upkeep_interval_ms: int = setting(
-        5000, help="time between two looks for what is to be compacted or has expired", minimum=10, maximum=3_600_000
+        5000, help="interval between checks for retention and compaction", minimum=10, maximum=3_600_000
     )
     compaction_keys_max: int = setting(
         100_000,
-        help="keys that one round of compaction holds in memory, about 200 bytes each; more keys take more rounds",
+        help="keys that one compaction pass holds in memory, about 200 bytes each; more keys take more passes",
         minimum=100,
         maximum=100_000_000,
     )
     compaction_bytes_per_s: int = setting(
-        32 * MIB, help="most that compaction reads and writes in a second", minimum=64 * KIB
+        32 * MIB, help="maximum bytes that compaction reads and writes per second", minimum=64 * KIB
     )
     message_bytes_max: int = setting(
         1_048_588,
@@ -54,37 +53,46 @@ class LogSettings:
         minimum=1024,
         maximum=64 * MIB,
     )
-    partitions_default: int = setting(1, help="partitions of a topic created without a number", minimum=1, maximum=1000)
-    partitions_max: int = setting(2000, help="partitions of all topics together", minimum=1, maximum=20_000)
+    partitions_default: int = setting(1, help="default partition count of a new topic", minimum=1, maximum=1000)
+    partitions_max: int = setting(
+        2000, help="maximum number of partitions across all topics", minimum=1, maximum=20_000
+    )
     auto_create_topics: bool = setting(False, help="create a topic when a client asks for one that does not exist")
-    connections_max: int = setting(1000, help="client connections at once; more are closed", minimum=1, maximum=10_000)
+    connections_max: int = setting(
+        1000, help="maximum number of client connections; further ones are closed", minimum=1, maximum=10_000
+    )
     connections_idle_ms: int = setting(
-        600_000, help="a connection without requests for so long is closed", minimum=100, maximum=86_400_000
+        600_000, help="time without requests after which a connection is closed", minimum=100, maximum=86_400_000
     )
     client_stall_ms: int = setting(
         30_000,
-        help="time in which a client must send its first request, and send or take 64 KiB or the rest of what is"
-        " under way; a slower one is closed",
+        help="time within which a client must send its first request, and must finish a transfer or advance it by"
+        " 64 KiB; slower clients are disconnected",
         minimum=100,
         maximum=3_600_000,
     )
     incoming_bytes_max: int = setting(
-        128 * MIB, help="bytes of requests above 64 KiB that are coming in, of all connections together", minimum=MIB
+        128 * MIB, help="memory for incoming requests larger than 64 KiB, shared by all connections", minimum=MIB
     )
     unsent_bytes_max: int = setting(
-        128 * MIB, help="bytes of records in answers that clients have not taken, of all connections", minimum=MIB
+        128 * MIB, help="memory for responses that clients have not read, shared by all connections", minimum=MIB
     )
     in_flight_max: int = setting(
-        32, help="produce requests of one connection that wait for their sync at once", minimum=1, maximum=1000
+        32, help="maximum number of produce requests per connection that wait for their sync", minimum=1, maximum=1000
     )
     request_bytes_max: int = setting(
         20 * MIB, help="largest request; a larger one closes its connection", minimum=64 * KIB, maximum=256 * MIB
     )
     fetch_bytes_max: int = setting(
-        8 * MIB, help="records in one fetch response, whatever the client asks", minimum=64 * KIB, maximum=256 * MIB
+        8 * MIB,
+        help="maximum bytes of records in a fetch response, even if the client asks for more",
+        minimum=64 * KIB,
+        maximum=256 * MIB,
     )
-    groups_max: int = setting(1000, help="consumer groups", minimum=1, maximum=100_000)
-    group_members_max: int = setting(200, help="members of one consumer group", minimum=1, maximum=10_000)
+    groups_max: int = setting(1000, help="maximum number of consumer groups", minimum=1, maximum=100_000)
+    group_members_max: int = setting(
+        200, help="maximum number of members in a consumer group", minimum=1, maximum=10_000
+    )
     session_timeout_min_ms: int = setting(1000, help="shortest session timeout a group member may ask for", minimum=10)
     session_timeout_max_ms: int = setting(
         1_800_000, help="longest session timeout a group member may ask for", minimum=10

@@ -1,7 +1,7 @@
-"""Whether a peer goes on with what it began: sends the rest of its request, or takes its answers. Pure.
+"""Detect a client that stalls while sending a request or reading its responses.
 
-**Bounds**: a peer that moves fewer than PACE_BYTES in a period, and is not through by then, is late; so who moves one
-byte at a time is late too.
+A transfer is stalled if it neither finishes nor advances by MIN_PROGRESS_BYTES within the period. A client that
+trickles single bytes is therefore stalled too.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ PACE_BYTES = 64 * 1024
 
 
 class Pace:
-    """Watches one direction of one connection; times in seconds of any steady clock."""
+    """Watches one direction of one connection. Times are seconds on any monotonic clock."""
 
     def __init__(self) -> None:
         self._since_s: float | None = None
@@ -20,11 +20,15 @@ class Pace:
         self._moved = 0
 
     def rest(self) -> None:
-        """Nothing is under way."""
+        """Record that no transfer is in progress."""
         self._since_s = None
 
     def is_late(self, now_s: float, period_s: float, *, task: int, moved: int) -> bool:
-        """Whether too little moved for `period_s`; `task` numbers what is under way, `moved` counts bytes for ever."""
+        """Return True if the transfer made too little progress for `period_s`.
+
+        `task` identifies the transfer; a new value restarts the period. `moved` is the total number of bytes
+        transferred on the connection.
+        """
         if self._since_s is None or task != self._task or moved - self._moved >= PACE_BYTES:
             self._since_s, self._task, self._moved = now_s, task, moved
             return False

@@ -1,9 +1,10 @@
-"""The store: topics with their partitions, on one directory that one process holds at a time.
+"""All topics and partitions of the log, stored in a directory that one process locks.
 
-**Delivery**: a topic exists from the moment the catalog's transaction is synced; its directories follow, and are made
-on the next start if a crash came between. Deleting is the same: catalog first, directories after it.
-**Bounds**: partitions_max; bytes_max, at which appends are refused with a code that producers retry. Segments that are
-still written to have at most a part of it, so that deleting records makes room again.
+Guarantees: a topic exists once its catalog transaction is synced. Its directories are created afterwards, or at the
+next start after a crash. Deleting a topic also updates the catalog first and the directories second.
+
+Limits: there are at most partitions_max partitions. At bytes_max, appends are rejected with a retriable error. Active
+segments use only a fraction of bytes_max, so that deleting records frees space.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from typing import Self
 from edgewater.errors import DecodeError, StopError
 from edgewater.system.crash_points import crash_point
 from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.text.plurals import count_of
 
 from .batch_records import check_keys
 from .batches import Buffer, Header, validate
@@ -40,14 +42,14 @@ __all__ = ["Store", "Topic"]
 
 _LOG = logging.getLogger(__name__)
 _OPEN_SHARE = 4
-"""One part in so many of bytes_max may lie in the last segments, which cannot be deleted."""
+"""Active segments cannot be deleted, so together they are limited to bytes_max divided by this number."""
 _SEGMENT_BYTES_MIN = 4096
 _TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 
 @dataclass
 class Topic:
-    """One topic as it runs."""
+    """An open topic. `configs` holds its own settings as strings, and `config` the effective, parsed values."""
 
     name: str
     id: uuid.UUID
@@ -57,7 +59,7 @@ class Topic:
 
 
 class Store:
-    """Everything durable; belongs to the event loop's thread, except for the syncs of `durability`."""
+    """The log's persistent state. Use it only from the event loop; only the syncs run in another thread."""
 
     def __init__(self, settings: LogSettings, durability: Durability) -> None:
         self._settings = settings
@@ -96,19 +98,19 @@ class Store:
 
     @property
     def partitions(self) -> int:
-        """Number of partitions of all topics."""
+        """The number of partitions of all topics."""
         return sum(len(topic.partitions) for topic in self.topics.values())
 
     @property
     def failures(self) -> list[str]:
-        """Why partitions refuse appends and databases refuse changes, for those that do, or did when last asked."""
-        found = [
-            each.failure or each.refusal
+        """The error messages of the partitions and databases that have failed or whose last write failed."""
+        partition_errors = [
+            partition.failure or partition.refusal
             for topic in self.topics.values()
-            for each in topic.partitions
-            if each.failure or each.refusal
+            for partition in topic.partitions
+            if partition.failure or partition.refusal
         ]
-        return found + [each.refusal for each in (self.catalog, self.offsets) if each.refusal]
+        return partition_errors + [database.refusal for database in (self.catalog, self.offsets) if database.refusal]
 
     @property
     def full(self) -> bool:
@@ -116,22 +118,22 @@ class Store:
         return 0 < self._settings.bytes_max <= self.usage.bytes
 
     def remove_doomed(self) -> None:
-        """Remove the directories of deleted topics, as far as it can be done now."""
+        """Remove the directories of deleted topics. After an error, the next call tries again."""
         try:
-            doomed = self.catalog.doomed()
-            for name in doomed:
+            pending = self.catalog.doomed()
+            for name in pending:
                 crash_point("log.topic.remove.before")
                 shutil.rmtree(self._directory / name, ignore_errors=True)
-            gone = [name for name in doomed if not (self._directory / name).exists()]
-            if gone:
+            removed = [name for name in pending if not (self._directory / name).exists()]
+            if removed:
                 crash_point("log.topic.remove.gone")
-                # A loss of power must not bring back what nobody is going to remove any more.
+                # Sync first: a directory that reappeared after a power loss would no longer be listed for removal.
                 sync_folder(self._directory)
-                self.catalog.removed(gone)
+                self.catalog.removed(removed)
                 crash_point("log.topic.remove.after")
         except (OSError, sqlite3.OperationalError) as error:
             _LOG.warning(
-                "deleted topics are not removed yet from %s: %s; check the disk, the next upkeep or start tries again",
+                "cannot remove deleted topics from %s: %s; check the disk; it will be retried",
                 self._directory,
                 error,
             )
@@ -162,41 +164,41 @@ class Store:
         self.set_aside += partition.set_aside
         if partition.bytes_cut:
             where = f"{topic.name}-{number}"
-            _LOG.warning("%s: cut %d bytes that were not whole batches off its end", where, partition.bytes_cut)
+            _LOG.warning("%s: truncated %d bytes of incomplete or corrupt batches", where, partition.bytes_cut)
         if partition.set_aside:
             _LOG.error(
-                "%s-%d: %d files are set aside as .cut; they follow a damaged one",
+                "%s-%d: %s set aside as .cut after a damaged segment",
                 topic.name,
                 number,
-                partition.set_aside,
+                count_of(partition.set_aside, "file"),
             )
 
     def _size_segments(self) -> None:
-        """Each partition's size of segments, by its topic's setting and by how many share bytes_max."""
-        most = self._settings.bytes_max // (_OPEN_SHARE * max(1, self.partitions))
+        """Set each partition's segment size and time span from its topic's settings and its share of bytes_max."""
+        share_bytes = self._settings.bytes_max // (_OPEN_SHARE * max(1, self.partitions))
         for topic in self.topics.values():
             size = topic.config.segment_bytes
             if self._settings.bytes_max:
-                size = min(size, max(most, _SEGMENT_BYTES_MIN))
+                size = min(size, max(share_bytes, _SEGMENT_BYTES_MIN))
             for partition in topic.partitions:
                 partition.segment_bytes, partition.segment_ms = size, topic.config.segment_ms
 
     def topic(self, name: str) -> Topic:
-        """The topic, or ProtocolError UNKNOWN_TOPIC_OR_PARTITION."""
+        """Return the topic. Raise ProtocolError (UNKNOWN_TOPIC_OR_PARTITION) if it does not exist."""
         topic = self.topics.get(name)
         if topic is None:
             raise ProtocolError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name[:100]!r}")
         return topic
 
     def partition(self, name: str, number: int) -> Partition:
-        """The partition, or ProtocolError UNKNOWN_TOPIC_OR_PARTITION."""
+        """Return the partition. Raise ProtocolError (UNKNOWN_TOPIC_OR_PARTITION) if it does not exist."""
         topic = self.topic(name)
         if not 0 <= number < len(topic.partitions):
             raise ProtocolError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"topic {name} has no partition {number}")
         return topic.partitions[number]
 
     def append(self, name: str, number: int, batch: Buffer, now_ms: int) -> tuple[Partition, Appended]:
-        """Check and append one batch from a producer; ProtocolError with the code for it."""
+        """Validate and append one batch from a producer. Raise ProtocolError if it is rejected."""
         partition = self.partition(name, number)
         config = self.topics[name].config
         if len(batch) > config.message_bytes_max:
@@ -215,7 +217,7 @@ class Store:
         return partition, appended
 
     def check_topic(self, name: str, partitions: int, configs: Mapping[str, str | None]) -> dict[str, str]:
-        """The settings for a new topic; ProtocolError with the code if it cannot be made."""
+        """Return the validated settings for a new topic. Raise ProtocolError if the topic cannot be created."""
         if not _TOPIC_NAME.fullmatch(name) or name in {".", ".."}:
             message = f"topic {name[:100]!r}: use 1 to 249 of the characters a-z A-Z 0-9 . _ -"
             raise ProtocolError(Code.INVALID_TOPIC_EXCEPTION, message)
@@ -225,24 +227,24 @@ class Store:
         checked = check_configs(configs)
         for number in range(partitions):
             if (self._directory / f"{name}-{number}").exists():
-                message = f"directory {name}-{number} is left of something else; move it out of the log's directory"
+                message = f"directory {name}-{number} already exists; move it out of the log's directory"
                 raise ProtocolError(Code.KAFKA_STORAGE_ERROR, message)
         return checked
 
-    def _check_partitions(self, more: int) -> None:
-        if more < 1:
-            raise ProtocolError(Code.INVALID_PARTITIONS, f"{more} partitions asked for; ask for 1 or more")
-        if self.partitions + more > self._settings.partitions_max:
-            message = (
-                f"{self.partitions} partitions and {more} more exceed partitions_max of {self._settings.partitions_max}"
-            )
+    def _check_partitions(self, added: int) -> None:
+        if added < 1:
+            raise ProtocolError(Code.INVALID_PARTITIONS, f"invalid partition count {added}; use 1 or more")
+        if self.partitions + added > self._settings.partitions_max:
+            limit = self._settings.partitions_max
+            message = f"{count_of(self.partitions, 'partition')} and {added} more exceed partitions_max of {limit}"
             raise ProtocolError(Code.POLICY_VIOLATION, message)
 
     def create_topic(self, name: str, partitions: int, configs: Mapping[str, str | None]) -> Topic:
-        """A new topic, durable when this returns."""
+        """Create a topic. It is durable when this returns."""
         checked = self.check_topic(name, partitions, configs)
         crash_point("log.topic.create.before")
-        # A crash may have left commits of an older topic of this name; they would go over this one's first records.
+        # A crash may have left committed offsets of an earlier topic with this name. Consumers would skip the new
+        # topic's first records.
         self.offsets.delete_topic(name)
         row = self.catalog.create_topic(name, partitions, checked)
         crash_point("log.topic.create.noted")
@@ -250,7 +252,7 @@ class Store:
             topic = self._open_topic(row)
             sync_folder(self._directory)
         except OSError:
-            # Half a topic is none; where the catalog has no room for that either, the next start completes it.
+            # Undo the partial creation. If the catalog cannot be written either, the next start completes the topic.
             self.delete_topic(name)
             raise
         self._size_segments()
@@ -258,15 +260,17 @@ class Store:
         return topic
 
     def check_more_partitions(self, name: str, count: int) -> None:
-        """ProtocolError with the code unless the topic can have `count` partitions."""
-        have = len(self.topic(name).partitions)
-        if count <= have:
-            message = f"topic {name} has {have} partitions, {count} is not more; ask for {have + 1} or more"
+        """Raise ProtocolError unless the topic can grow to `count` partitions."""
+        current = len(self.topic(name).partitions)
+        if count <= current:
+            message = (
+                f"topic {name} already has {count_of(current, 'partition')}; use {current + 1} or more, not {count}"
+            )
             raise ProtocolError(Code.INVALID_PARTITIONS, message)
-        self._check_partitions(count - have)
+        self._check_partitions(count - current)
 
     def create_partitions(self, name: str, count: int) -> None:
-        """Raise the topic's number of partitions to `count`."""
+        """Increase the topic's partition count to `count`."""
         self.check_more_partitions(name, count)
         crash_point("log.topic.grow.before")
         self.catalog.set_partitions(name, count)
@@ -279,7 +283,7 @@ class Store:
         crash_point("log.topic.grow.after")
 
     def set_configs(self, name: str, configs: Mapping[str, str]) -> None:
-        """Replace the topic's own settings; they count from the next append on."""
+        """Replace the topic's own settings. They apply from the next append."""
         topic = self.topic(name)
         checked = check_configs(configs)
         self.catalog.set_configs(name, checked)
@@ -287,12 +291,12 @@ class Store:
         self._size_segments()
 
     def delete_topic(self, name: str) -> None:
-        """Forget the topic, its groups' offsets and its records."""
+        """Delete the topic, its records and its committed offsets."""
         topic = self.topic(name)
         crash_point("log.topic.delete.before")
-        self.catalog.delete_topic(name, [each.directory.name for each in topic.partitions])
+        self.catalog.delete_topic(name, [partition.directory.name for partition in topic.partitions])
         crash_point("log.topic.delete.noted")
-        # Whatever fails from here on, nobody may append any more: the next upkeep removes the directories.
+        # Stop appends now, even if a later step fails. The next maintenance run then removes the directories.
         del self.topics[name]
         for partition in topic.partitions:
             partition.close()
@@ -301,24 +305,24 @@ class Store:
         self.remove_doomed()
 
     def delete_records(self, name: str, number: int, offset: int) -> int:
-        """Records below `offset` (-1: all that are synced) are gone, durably, when this returns; the new log start."""
+        """Durably delete the records below `offset` (-1: all synced records), and return the new log start offset."""
         partition = self.partition(name, number)
         if not self.topics[name].config.delete:
-            message = f"cleanup.policy of topic {name} is compact alone: its records are not deleted by offset"
+            message = f"cleanup.policy of topic {name} lacks delete, so its records cannot be deleted by offset"
             raise ProtocolError(Code.POLICY_VIOLATION, message)
-        wanted = partition.synced_offset if offset == -1 else offset
-        if not 0 <= wanted <= partition.synced_offset:
-            message = f"offset {wanted} is beyond the synced end {partition.synced_offset} of {name}-{number}"
+        new_start = partition.synced_offset if offset == -1 else offset
+        if not 0 <= new_start <= partition.synced_offset:
+            message = f"offset {new_start} is beyond the synced end {partition.synced_offset} of {name}-{number}"
             raise ProtocolError(Code.OFFSET_OUT_OF_RANGE, message)
-        if wanted > partition.log_start_offset:
+        if new_start > partition.log_start_offset:
             crash_point("log.delete.before")
-            self.catalog.set_log_start(name, number, wanted)
+            self.catalog.set_log_start(name, number, new_start)
             crash_point("log.delete.noted")
-            partition.delete_before(wanted)
+            partition.delete_before(new_start)
         return partition.log_start_offset
 
     def close(self) -> None:
-        """Seal and close all files; call it after `durability.drain()`."""
+        """Write the segment summaries and close all files. Call this after `GroupCommitter.drain()`."""
         for topic in self.topics.values():
             for partition in topic.partitions:
                 partition.checkpoint()
@@ -329,7 +333,7 @@ class Store:
 
 
 def _check_keys(topic: str, header: Header, batch: Buffer) -> None:
-    """ProtocolError INVALID_RECORD unless every record has a key, as a compacted topic needs."""
+    """Raise ProtocolError (INVALID_RECORD) unless every record has a key, which a compacted topic requires."""
     try:
         missing = check_keys(header, bytes(batch))
     except DecodeError as error:
@@ -340,16 +344,16 @@ def _check_keys(topic: str, header: Header, batch: Buffer) -> None:
 
 
 def _lock(directory: Path) -> int:
-    """Hold the directory for this process; the lock goes with the process, however it ends."""
+    """Lock the directory and return the lock's descriptor. The lock is released however the process exits."""
     descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError:
         holder = os.pread(descriptor, 20, 0).decode("ascii", "replace").strip()
         os.close(descriptor)
-        message = f"log directory {directory} is in use by process {holder}; end that one, or give another --dir"
+        message = f"log directory {directory} is in use by process {holder}; stop that process, or use another --dir"
         raise StopError(message) from None
-    # Who holds it is only told to others: a full disk does not keep the log from starting.
+    # The pid is only for other processes' error messages, so a full disk must not prevent startup.
     with contextlib.suppress(OSError):
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)

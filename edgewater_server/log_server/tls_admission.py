@@ -1,8 +1,9 @@
-"""Who is let in to a log with an identity: its TLS context, and the handshakes that are not through yet.
+"""The state that the log's TLS connections share: the SSL context and the handshakes in progress.
 
-**Delivery**: a renewed certificate, or a longer list of revoked ones, counts for the connections that begin within a
-second; those that stand go on. **Bounds**: a handshake has a place among connections_max until somebody else needs it:
-then the one that takes longest is closed.
+Guarantees: a renewed certificate or revocation list applies to new connections within a second. Existing connections
+stay open.
+
+Limits: handshakes count towards connections_max. At that limit, a new connection evicts the oldest handshake.
 """
 
 from __future__ import annotations
@@ -26,32 +27,32 @@ READ_BYTES = 32 * 1024
 
 
 class Arriving(Protocol):
-    """What is asked of a connection whose handshake is under way."""
+    """The interface of a connection whose TLS handshake is in progress."""
 
     def refuse(self, kind: Kind, reason: str) -> None:
-        """Close it."""
+        """Close the connection, and count a violation of `kind`."""
         ...
 
 
 class Gate:
-    """What all guarded connections share: the identity, the buffer, and which of them are not through yet."""
+    """Holds the SSL context, the shared read buffer and the handshakes in progress."""
 
     def __init__(self, directory: Path, host: str, connections: Connections, loop: asyncio.AbstractEventLoop) -> None:
-        """SettingsError: the folder is no identity, or not one for what clients know as `host`."""
+        """Load the TLS credentials in `directory`. Raise SettingsError if they are invalid or do not cover `host`."""
         directory = directory.expanduser()
         checked_name(str(directory), host)
         self.connections = connections
         self.loop = loop
         self.shared = memoryview(bytearray(READ_BYTES))
         self.arriving: dict[Arriving, None] = {}
-        """In the order of their coming."""
+        """The handshakes in progress, oldest first."""
         self.alarm = ""
         self._directory = directory
         self._seen = state_of(self._directory)
         self.context = server_context(directory)
 
     def refresh(self) -> None:
-        """Take a renewed certificate, or a longer list of revoked ones, for the connections to come."""
+        """Reload the certificate and the revocation list if their files have changed."""
         state = state_of(self._directory)
         if state == self._seen:
             return
@@ -59,17 +60,19 @@ class Gate:
         try:
             self.context, self.alarm = server_context(self._directory), ""
         except SettingsError as error:
-            self.alarm = f"{error}; the log goes on with what it read before"
+            self.alarm = f"{error}; the log keeps using the previous certificate"
             _LOG.error("%s", self.alarm)
         else:
-            _LOG.info("identity %s read again", self._directory)
+            _LOG.info("reloaded the TLS credentials in %s", self._directory)
 
-    def admit(self, guard: Arriving) -> bool:
-        """Give it a place, where there is none that of the longest handshake; False when there is no such either."""
-        most = self.connections.settings.connections_max
-        if len(self.connections.open) + len(self.arriving) >= most:
+    def admit(self, handshake: Arriving) -> bool:
+        """Register a new handshake, evicting the oldest one at the connection limit. Return False if none can be
+        evicted.
+        """
+        limit = self.connections.settings.connections_max
+        if len(self.connections.open) + len(self.arriving) >= limit:
             if not self.arriving:
                 return False
-            next(iter(self.arriving)).refuse(Kind.STALLED, "closed: others needed the place of its TLS handshake")
-        self.arriving[guard] = None
+            next(iter(self.arriving)).refuse(Kind.STALLED, "closed: its TLS handshake was evicted at connections_max")
+        self.arriving[handshake] = None
         return True

@@ -1,12 +1,12 @@
-"""TLS around the connections of the log: a service's certificate first, then requests.
+"""Mutual TLS for the log's client connections.
 
-Only services come in (common name `service:...`); devices have certificates of the same authority, and no business
-here. Python's SSLObject does the cryptography. asyncio's own layer around it is not used: it holds 256 KiB for each
-connection, hides what waits to be sent, and tells nothing of handshakes under way, so that none of the log's bounds
-would hold (docs/adr/0010-certificates.md).
+Only services are accepted (common name `service:...`). Devices have certificates from the same CA but are rejected.
 
-**Bounds**: a handshake ends in HANDSHAKE_S, and before that when its place is needed (`gate.py`); READ_BYTES are read
-at once, into a buffer that all connections share, and an idle connection holds what OpenSSL needs, some 40 KiB.
+The module drives an `ssl.SSLObject` directly. asyncio's TLS layer would defeat the log's limits: it holds 256 KiB per
+connection, hides unsent data, and does not expose handshakes in progress (docs/adr/0010-certificates.md).
+
+Limits: a handshake times out after HANDSHAKE_S, or is evicted earlier (see `tls_admission.py`). Reads of READ_BYTES go
+into a buffer that all connections share, so an idle connection holds only OpenSSL's state, about 40 KiB.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ from .tls_admission import Gate
 __all__ = ["HANDSHAKE_S", "SERVICE", "Guard"]
 
 SERVICE = "service:"
-"""How the common name of a service begins; no device's id has a colon."""
+"""The prefix of a service's common name. A device id cannot contain a colon."""
 HANDSHAKE_S = 5.0
 WRITE_BYTES = 64 * 1024
-"""Encrypted at once."""
+"""The number of bytes that are encrypted in one call."""
 _TLS_HANDSHAKE = 0x16
 
 
 class Guard(asyncio.BufferedProtocol):
-    """One connection: the handshake, then what is decrypted goes to the `Connection` within."""
+    """Performs the TLS handshake for one client, then passes the decrypted bytes to a `KafkaConnection`."""
 
-    def __init__(self, gate: Gate, make: Callable[[], Connection]) -> None:
-        self._gate = gate
-        self._make = make
+    def __init__(self, admission: Gate, connection_factory: Callable[[], Connection]) -> None:
+        self._gate = admission
+        self._make = connection_factory
         self._peer = ""
         self._outer: asyncio.Transport | None = None
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._sealed = gate.context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._sealed = admission.context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._begun = False
         self._deadline: asyncio.TimerHandle | None = None
         self._within: Connection | None = None
@@ -52,41 +52,37 @@ class Guard(asyncio.BufferedProtocol):
     # --- transport ------------------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Wait for the handshake."""
+        """Admit the connection, and start the handshake timeout."""
         self._outer = cast("asyncio.Transport", transport)
         peer = transport.get_extra_info("peername")
         self._peer = f"{peer[0]}:{peer[1]}" if peer else "an unknown address"
         if not self._gate.admit(self):
-            most = self._gate.connections.settings.connections_max
-            self.refuse(Kind.REFUSED, f"refused: connections_max of {most} are open")
+            limit = self._gate.connections.settings.connections_max
+            self.refuse(Kind.REFUSED, f"refused: connections_max of {limit} are open")
             return
         self._deadline = self._gate.loop.call_later(
             HANDSHAKE_S, self.refuse, Kind.STALLED, f"closed: its TLS handshake took longer than {HANDSHAKE_S:g} s"
         )
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Its place is free."""
         self._arrived()
         self._outer = None
         if self._within is not None:
             self._within.connection_lost(error)
 
     def pause_writing(self) -> None:
-        """The client does not read its answers."""
         if self._within is not None:
             self._within.pause_writing()
 
     def resume_writing(self) -> None:
-        """The client reads again."""
         if self._within is not None:
             self._within.resume_writing()
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - given by asyncio
-        """Where the next bytes go."""
         return self._gate.shared
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Encrypted bytes have come."""
+        """Continue the handshake with the received bytes, or decrypt them."""
         if self._outer is None or self._outer.is_closing():
             return
         data = self._gate.shared[:nbytes]
@@ -95,7 +91,7 @@ class Guard(asyncio.BufferedProtocol):
             if data[0] != _TLS_HANDSHAKE:
                 self.refuse(
                     Kind.UNIDENTIFIED,
-                    f"closed: {bytes(data[:16])!r} is no TLS; give it an identity (security.protocol=SSL)",
+                    f"closed: {bytes(data[:16])!r} is not TLS; the client needs a certificate (security.protocol=SSL)",
                 )
                 return
         self._incoming.write(data)
@@ -103,7 +99,6 @@ class Guard(asyncio.BufferedProtocol):
             self.hand_over()
 
     def eof_received(self) -> None:
-        """The client is gone."""
         if self._within is not None:
             self._within.eof_received()
 
@@ -116,7 +111,7 @@ class Guard(asyncio.BufferedProtocol):
             self._deadline = None
 
     def refuse(self, kind: Kind, reason: str) -> None:
-        """Close it before it was let in; the alert that says why goes first."""
+        """Report a violation and close the connection, first sending any TLS alert that explains why."""
         self._arrived()
         self._gate.connections.complain(kind, f"connection from {self._peer} {reason}", self._gate.loop.time())
         if self._outer is not None:
@@ -124,7 +119,7 @@ class Guard(asyncio.BufferedProtocol):
             self._outer.close()
 
     def _shaken(self) -> bool:
-        """Whether the handshake is done, and a service at the other end."""
+        """Continue the handshake. Return True once it is complete and the client is a service."""
         try:
             self._sealed.do_handshake()
         except ssl.SSLWantReadError:
@@ -137,8 +132,8 @@ class Guard(asyncio.BufferedProtocol):
         if not name.startswith(SERVICE):
             self.refuse(
                 Kind.UNIDENTIFIED,
-                f"closed: its certificate is that of {name!r}; the log takes services ({SERVICE}...), devices speak to "
-                "the MQTT broker",
+                f"closed: its certificate is that of {name!r}; the log accepts only services ({SERVICE}...), and "
+                "devices connect to the MQTT broker",
             )
             return False
         self.flush()
@@ -152,98 +147,94 @@ class Guard(asyncio.BufferedProtocol):
     # --- requests -------------------------------------------------------------------------------------------------
 
     def flush(self) -> None:
-        """Send what is encrypted."""
+        """Write the pending encrypted bytes to the socket."""
         data = self._outgoing.read()
         if data and self._outer is not None:
             self._outer.write(data)
 
     def later(self) -> None:
-        """Hand over in a moment."""
+        """Call `deliver_plaintext()` in the next iteration of the event loop."""
         self._gate.loop.call_soon(self.hand_over)
 
     def hand_over(self) -> None:
-        """Give the connection what is decrypted, for as long as it reads."""
-        within, inner = self._within, self._inner
-        if within is None or inner is None or self._reading:
+        """Pass decrypted bytes to the connection until there are no more or it pauses reading."""
+        connection, transport = self._within, self._inner
+        if connection is None or transport is None or self._reading:
             return
         self._reading = True
         try:
             more = True
-            while more and inner.reading and not inner.is_closing():
-                space = within.get_buffer(-1)
-                size, more = self._decrypted(space)
+            while more and transport.reading and not transport.is_closing():
+                buffer = connection.get_buffer(-1)
+                size, more = self._decrypted(buffer)
                 if size:
-                    within.buffer_updated(size)
+                    connection.buffer_updated(size)
         finally:
             self._reading = False
-        self.flush()  # answers of TLS itself, as to a new key
+        self.flush()  # Send TLS's own replies, such as to a key update.
 
-    def _decrypted(self, space: memoryview) -> tuple[int, bool]:
-        """(bytes put into `space`, whether there may be more)."""
+    def _decrypted(self, buffer: memoryview) -> tuple[int, bool]:
+        """Decrypt into `buffer`. Return the number of bytes written, and whether more may be available."""
         size = 0
-        while size < len(space):
+        while size < len(buffer):
             try:
-                found = self._sealed.read(len(space) - size, space[size:])
+                count = self._sealed.read(len(buffer) - size, buffer[size:])
             except ssl.SSLWantReadError:
                 return size, False
             except ssl.SSLError as error:
                 if size:
-                    return size, True  # what came before the end counts, and the end is found again
+                    return size, True  # Deliver these bytes first; the next read fails again.
                 self.refuse(Kind.MALFORMED, f"closed: what it sent cannot be decrypted ({error.reason})")
                 return 0, False
-            if not found:
+            if not count:
                 if size:
                     return size, True
                 self.eof_received()
                 return 0, False
-            size += cast("int", found)
+            size += cast("int", count)
         return size, True
 
 
 class _Inner(asyncio.Transport):
-    """What a `Connection` takes for its transport: all it is told of bytes unsent is of the socket itself."""
+    """The transport that a `KafkaConnection` sees. It encrypts writes and reports the real socket's buffer size."""
 
-    def __init__(self, guard: Guard, outer: asyncio.Transport, sealed: ssl.SSLObject) -> None:
+    def __init__(self, protocol: Guard, socket_transport: asyncio.Transport, ssl_object: ssl.SSLObject) -> None:
         super().__init__()
-        self._guard = guard
-        self._outer = outer
-        self._sealed = sealed
+        self._guard = protocol
+        self._outer = socket_transport
+        self._sealed = ssl_object
         self.reading = True
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Of the socket."""
         return self._outer.get_extra_info(name, default)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Of the socket."""
         self._outer.set_write_buffer_limits(high, low)
 
     def get_write_buffer_size(self) -> int:
-        """Encrypted bytes that the client has not taken."""
+        """Return the number of encrypted bytes that have not been sent yet."""
         return self._outer.get_write_buffer_size()
 
     def is_closing(self) -> bool:
-        """Whether it is closed."""
         return self._outer.is_closing()
 
     def abort(self) -> None:
-        """Close it at once."""
         self._outer.abort()
 
     def pause_reading(self) -> None:
-        """Neither read nor decrypt."""
+        """Stop reading and decrypting."""
         self.reading = False
         self._outer.pause_reading()
 
     def resume_reading(self) -> None:
-        """Go on, with what came before the pause first: no event of the socket will tell of it."""
+        """Resume reading. Bytes received before the pause trigger no socket event, so schedule their delivery."""
         self.reading = True
         self._outer.resume_reading()
         self._guard.later()
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send."""
-        left = memoryview(data)
-        while left and not self._outer.is_closing():
-            left = left[self._sealed.write(left[:WRITE_BYTES]) :]
+        remaining = memoryview(data)
+        while remaining and not self._outer.is_closing():
+            remaining = remaining[self._sealed.write(remaining[:WRITE_BYTES]) :]
             self._guard.flush()

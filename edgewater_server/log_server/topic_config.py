@@ -1,10 +1,9 @@
-"""Settings of a topic: which names are known, which values they take, which of them this log acts on. Pure.
+"""Validate and parse topic settings.
 
-Names and meanings are Apache Kafka's (https://kafka.apache.org/documentation/#topicconfigs). Acted on are those that
-`defaults` names, except min.insync.replicas and compression.type, which have one possible value here. The others are
-kept and reported, and change nothing.
-
-**Bounds**: an unknown name or a wrong value is INVALID_CONFIG.
+Names and meanings are Apache Kafka's (https://kafka.apache.org/documentation/#topicconfigs). The server applies the
+settings listed in `get_topic_defaults()`, except min.insync.replicas and compression.type, which have no alternatives
+on this server. Other known settings are stored and reported but have no effect. An unknown name or an invalid value is
+rejected with INVALID_CONFIG.
 """
 
 from __future__ import annotations
@@ -52,12 +51,12 @@ CONFIG_TYPES: dict[str, int] = {
     **{name: kind for name, (kind, _, _) in _KNOWN.items()},
     **{name: _BOOLEAN if "true" in choices else _STRING for name, choices in _CHOICES.items()},
 }
-"""Type of each known setting, as DescribeConfigs numbers them (ConfigDef.Type)."""
+"""The type of each known setting, numbered as in DescribeConfigs (ConfigDef.Type)."""
 
 
 @dataclass(frozen=True)
 class TopicConfig:
-    """What the log acts on."""
+    """The effective values of the topic settings that the server applies."""
 
     message_bytes_max: int
     log_append_time: bool
@@ -66,7 +65,7 @@ class TopicConfig:
     compact: bool
     delete: bool
     retention_ms: int
-    """-1: no limit; so is it for the next."""
+    """For this field and `retention_bytes`, -1 means no limit."""
     retention_bytes: int
     delete_retention_ms: int
     min_dirty_ratio: float
@@ -75,33 +74,33 @@ class TopicConfig:
 
     @classmethod
     def of(cls, configs: Mapping[str, str], settings: LogSettings) -> TopicConfig:
-        """From a topic's own settings and, where it has none, the log's."""
-        known = {**defaults(settings), **configs}
-        policies = _policies(known["cleanup.policy"])
+        """Parse a topic's own settings, using the server's defaults for the rest."""
+        values = {**defaults(settings), **configs}
+        policies = _policies(values["cleanup.policy"])
         compact = "compact" in policies
-        segment_ms, max_lag_ms = int(known["segment.ms"]), int(known["max.compaction.lag.ms"])
+        segment_ms, max_lag_ms = int(values["segment.ms"]), int(values["max.compaction.lag.ms"])
         return cls(
-            message_bytes_max=int(known["max.message.bytes"]),
-            log_append_time=known["message.timestamp.type"] == "LogAppendTime",
-            segment_bytes=int(known["segment.bytes"]),
+            message_bytes_max=int(values["max.message.bytes"]),
+            log_append_time=values["message.timestamp.type"] == "LogAppendTime",
+            segment_bytes=int(values["segment.bytes"]),
             segment_ms=min(segment_ms, max_lag_ms) if compact else segment_ms,
             compact=compact,
             delete="delete" in policies,
-            retention_ms=int(known["retention.ms"]),
-            retention_bytes=int(known["retention.bytes"]),
-            delete_retention_ms=int(known["delete.retention.ms"]),
-            min_dirty_ratio=float(known["min.cleanable.dirty.ratio"]),
-            min_compaction_lag_ms=int(known["min.compaction.lag.ms"]),
+            retention_ms=int(values["retention.ms"]),
+            retention_bytes=int(values["retention.bytes"]),
+            delete_retention_ms=int(values["delete.retention.ms"]),
+            min_dirty_ratio=float(values["min.cleanable.dirty.ratio"]),
+            min_compaction_lag_ms=int(values["min.compaction.lag.ms"]),
             max_compaction_lag_ms=max_lag_ms,
         )
 
 
 def _policies(value: str) -> set[str]:
-    return {each.strip() for each in value.split(",")}
+    return {policy.strip() for policy in value.split(",")}
 
 
 def defaults(settings: LogSettings) -> dict[str, str]:
-    """Values of the settings people ask about, for a topic that sets none."""
+    """Return the default values of the commonly used topic settings."""
     return {
         "cleanup.policy": "delete",
         "compression.type": "producer",
@@ -120,28 +119,32 @@ def defaults(settings: LogSettings) -> dict[str, str]:
 
 
 def check_configs(configs: Mapping[str, str | None]) -> dict[str, str]:
-    """`configs` without its nulls (null: the default). ProtocolError INVALID_CONFIG names the first wrong one."""
+    """Validate `configs` and return them without the None values, which select the default.
+
+    Raise ProtocolError (INVALID_CONFIG) for the first invalid setting.
+    """
     checked = {name: value for name, value in configs.items() if value is not None}
     for name, value in checked.items():
         problem = _problem(name, value)
         if problem:
             raise ProtocolError(Code.INVALID_CONFIG, f"topic setting {name[:100]}: {problem}")
-    least_ms = int(checked.get("min.compaction.lag.ms", 0))
-    most_ms = int(checked.get("max.compaction.lag.ms", _LONG_MAX))
-    if least_ms > most_ms:
-        message = f"topic setting min.compaction.lag.ms of {least_ms} exceeds max.compaction.lag.ms of {most_ms}"
+    min_lag_ms = int(checked.get("min.compaction.lag.ms", 0))
+    max_lag_ms = int(checked.get("max.compaction.lag.ms", _LONG_MAX))
+    if min_lag_ms > max_lag_ms:
+        message = f"topic setting min.compaction.lag.ms of {min_lag_ms} exceeds max.compaction.lag.ms of {max_lag_ms}"
         raise ProtocolError(Code.INVALID_CONFIG, message)
     return checked
 
 
 def _problem(name: str, value: str) -> str:
+    """Return an error message if the setting is unknown or its value is invalid, otherwise ""."""
     if name in _KNOWN:
-        _, least, most = _KNOWN[name]
+        _, minimum, maximum = _KNOWN[name]
         try:
             number = int(value)
         except ValueError:
             return f"{value[:100]!r} is not a whole number"
-        return "" if least <= number <= most else f"{number} is not in {least} to {most}"
+        return "" if minimum <= number <= maximum else f"{number} is not in {minimum} to {maximum}"
     if name in _CHOICES:
         return "" if value in _CHOICES[name] else f"{value[:100]!r} is not one of {', '.join(_CHOICES[name])}"
     if name == "cleanup.policy":

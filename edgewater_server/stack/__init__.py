@@ -1,1 +1,1 @@
-"""A whole stack on one machine: started, watched, shown and ended."""
+"""Start, supervise and stop all of Edgewater's services on one machine. This is what `edgewater up` runs."""

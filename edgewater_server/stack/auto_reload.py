@@ -4,7 +4,8 @@ A saved version is copied and checked in a process of its own. If it loads, it r
 It is then on trial until they have run with it: if they fail instead, the previous version is restored.
 
 Guarantees: a service that restarts at any moment reads a version that passed its check, or the one `up` started with.
-Limits: files are polled every LOOK_S, and a check may take CHECK_TIMEOUT_S. Modules that a file imports are not copied.
+Limits: files are polled every POLL_INTERVAL_S, and a check may take CHECK_TIMEOUT_S. Modules that a file imports are
+not copied.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class SavedFiles:
         self._watchers.append(_Watcher(file, self._supervisor, check_dir, self._report))
 
     def look(self) -> None:
-        """Take the next step with each file that was saved."""
+        """Advance the check or trial of each saved file, at most once per POLL_INTERVAL_S."""
         now_s = time.monotonic()
         if now_s >= self._look_at_s:
             self._look_at_s = now_s + LOOK_S
@@ -153,7 +154,8 @@ class _Watcher:
             self._poll_check(now_s)
         except OSError as error:  # A full disk, for example.
             self.cancel_check()
-            self._is_unread, self._retry_at_s = True, now_s + RETRY_S
+            self._is_unread = True
+            self._retry_at_s = now_s + RETRY_S
             if (reason := f"it could not be copied and checked, which is retried: {error.strerror}") != self._error:
                 self._reject(reason)
 
@@ -168,7 +170,8 @@ class _Watcher:
             self._target = target
         stamp = _stamp(self._paths)
         if stamp != self._stamp:
-            self._stamp, self._is_unread = stamp, True  # An editor may still be writing, so the next poll reads it.
+            self._stamp = stamp
+            self._is_unread = True  # An editor may still be writing, so the next poll reads it.
         elif self._is_unread:
             self._is_unread = False
             self.cancel_check()
@@ -179,7 +182,7 @@ class _Watcher:
             version = self.file.read()
         except StopError as error:
             self._error = str(error)
-            self._report(f"{error}; the version before goes on")
+            self._report(f"{error}; the previous version stays active")
             return
         if [*version] != self._paths:
             self._paths = [*version]  # The stamp changes with them, so the file is read again.
@@ -187,7 +190,7 @@ class _Watcher:
             self._check = _Check(self.file, version, self._check_dir, now_s)
         elif self._error:
             self._error = ""
-            self._report(f"{self.file.path} was saved, and is again as it runs")
+            self._report(f"{self.file.path} was saved, and matches the running version again")
 
     def _poll_check(self, now_s: float) -> None:
         if self._check is None or (error := self._check.error(now_s)) is None:
@@ -233,7 +236,7 @@ class _Watcher:
 
     def _reject(self, reason: str) -> None:
         self._error = reason = _shorten(reason)
-        self._report(f"{self.file.path} was saved, and cannot be loaded: {reason}; the version before goes on")
+        self._report(f"{self.file.path} was saved, and cannot be loaded: {reason}; the previous version stays active")
 
 
 def _shorten(text: str) -> str:

@@ -1,7 +1,8 @@
-"""The settings file of a whole stack: what its parts follow, and what `edgewater up` cannot do as the file says.
+"""The settings file of a stack, and how `edgewater up` passes it to the services.
 
-`up` starts every part with the file, and gives it by options only what the file leaves open. What a stack on one
-machine decides itself - its log, the names of its parts - may not be in the file: `check` refuses it with its line.
+Every service is started with the file, plus command-line options for the settings that the file leaves open. `up`
+decides some settings itself, such as the address of the log and the names of the services. `check()` rejects these or
+warns about them, with their line numbers.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ from edgewater.settings.toml_file import TomlFile
 __all__ = ["ALARM_TABLES", "Configuration", "as_environment"]
 
 ALARM_TABLES = ("alarms", "results", "home_assistant")
-"""The tables that give the alarms process something to do."""
+"""The alarms service is started if the file has one of these tables."""
 _PARTS = ("mqtt", "log", "bridge", "worker", "mapping", "agent")
 _OWN_LOG = (
-    "`edgewater up` runs a log of its own; leave this out, or run the parts by themselves with your Kafka "
+    "`edgewater up` runs a log of its own; remove this setting, or run the services separately with your Kafka "
     "(docs/scale.md)"
 )
 _REFUSED = {
@@ -53,63 +54,63 @@ def as_environment(section: str, settings: Mapping[str, object]) -> dict[str, st
 
 
 class Configuration:
-    """A settings file (TOML) that all parts are started with; what it says goes before what the stack prefers."""
+    """The TOML settings file that all services start with. Its values override the stack's defaults."""
 
     def __init__(self, file: Path | None = None) -> None:
-        """SettingsError when there is no such file, or it is not TOML."""
+        """Read `file`. Raise SettingsError if it is missing or is not valid TOML."""
         self.file = file
         self._document = None if file is None else TomlFile.read(file)
         self._tables: Mapping[str, Any] = {} if self._document is None else self._document.tables
 
     @property
     def mappings(self) -> bool:
-        """Whether it maps topics of third-party devices."""
+        """Whether the file has mappings for third-party devices."""
         return bool(self._tables.get("mappings"))
 
     @property
     def alarms(self) -> bool:
-        """Whether it says what is an alarm, or what else goes out."""
+        """Whether the file has alarm rules, result exports or Home Assistant settings."""
         return any(self._tables.get(name) for name in ALARM_TABLES)
 
     @property
     def own_broker(self) -> bool:
-        """Whether the mappings' section names a broker that people have already."""
+        """Whether the section [mapping] names an external MQTT broker."""
         return self.says("mapping", "mqtt")
 
     @property
     def maps_from_elsewhere(self) -> bool:
-        """Whether a mapping listens to a server that is not the stack's, and may be away."""
+        """Whether a mapping reads from a server outside the stack, which may be unavailable."""
         return self.own_broker or any(
             "mqtt" in table or "bootstrap_servers" in table for table in self._tables.get("mappings", ())
         )
 
     @property
     def further_brokers(self) -> list[str]:
-        """Brokers of a person's own that the bridge listens to beside the stack's."""
+        """The external MQTT brokers that the bridge subscribes to in addition to the stack's own."""
         return [url for url in [self.value("bridge", "mqtt")] if url]
 
     @property
     def sends_elsewhere(self) -> bool:
-        """Whether the functions' rows go to a broker that the settings name."""
+        """Whether the agent sends its rows to a broker named in the settings instead of the stack's own."""
         return self.says("agent", "mqtt") or self.says("agent", "join")
 
     def check(self) -> list[str]:
-        """What `up` does not follow since it does no harm, to be said; SettingsError for what it cannot follow."""
-        for (section, name), why in _REFUSED.items():
+        """Return warnings for the settings that `up` ignores. Raise SettingsError for those that it cannot accept."""
+        for (section, name), message in _REFUSED.items():
             if self.says(section, name):
-                raise SettingsError(f"{self._place(section, name)}: {why.format(value=self.value(section, name))}")
+                raise SettingsError(f"{self._place(section, name)}: {message.format(value=self.value(section, name))}")
         if self._tables.get("mapping") and not self.mappings:
             raise SettingsError(
                 f"{self._place('mapping')}: there is no [[mappings]] table, so nothing is mapped; write one "
                 "(`edgewater mapping learn` proposes them), or leave [mapping] out"
             )
         return [
-            f"{self._place(section, name)} is not followed: `edgewater up` decides this itself"
+            f"{self._place(section, name)} is ignored: `edgewater up` decides this itself"
             for section in _PARTS
             for name in _OWN_NAMES
             if name in names_read(declaration(section)) and self.says(section, name)
         ] + [
-            f"{self._place(section)}: `edgewater up` runs none; this section is for others"
+            f"{self._place(section)}: `edgewater up` does not run this server and ignores the section"
             for section in ("mosquitto", "kafka")
             if section in self._tables
         ]
@@ -126,39 +127,39 @@ class Configuration:
         ]
 
     def _place(self, section: str, name: str = "") -> str:
-        """Where the setting is, for people: `edgewater.toml:7 [bridge] name`."""
-        written = self._written(section, name) if name else ""
-        if written.startswith("EDGEWATER_"):
-            return f"environment variable {written}"
+        """Return the location of a setting for a message, such as `edgewater.toml:7 [bridge] name`."""
+        key = self._written(section, name) if name else ""
+        if key.startswith("EDGEWATER_"):
+            return f"environment variable {key}"
         assert self._document is not None, "it is in the file"
-        where = self._document.place(section, written) if name else self._document.place(section)
-        return f"{where} [{section}]" + (f" {written}" if name else "")
+        location = self._document.place(section, key) if name else self._document.place(section)
+        return f"{location} [{section}]" + (f" {key}" if name else "")
 
     def _written(self, section: str, name: str) -> str:
-        """How the setting is written, by whichever of its names: in the file, or as a variable; empty when nowhere."""
+        """Return the environment variable or file key that sets this setting, possibly under an old name, or ""."""
         table = self._tables.get(section)
         names = [name]
         if section in SECTIONS:
             names = [old for old, new in names_read(declaration(section)).items() if new == name] or names
-        for written in names:
-            if f"EDGEWATER_{section}__{written}".upper() in os.environ:
-                return f"EDGEWATER_{section}__{written}".upper()
-        return next((written for written in names if isinstance(table, dict) and written in table), "")
+        for key in names:
+            if f"EDGEWATER_{section}__{key}".upper() in os.environ:
+                return f"EDGEWATER_{section}__{key}".upper()
+        return next((key for key in names if isinstance(table, dict) and key in table), "")
 
     def says(self, section: str, name: str) -> bool:
-        """Whether the file, or the environment, sets this setting."""
+        """Return True if the file or the environment sets this setting."""
         return bool(self._written(section, name))
 
     def value(self, section: str, name: str) -> str:
-        """What the file or the environment has for this setting, as text; empty where they have nothing."""
+        """Return the setting's value from the file or the environment as a string, or "" if it is not set."""
         if not self.says(section, name):
             return ""
         return str(getattr(load(declaration(section), section, file=self.file), name))
 
     def options(self, section: str, preferred: Mapping[str, str | float | Path] | None = None) -> list[str]:
-        """`--config FILE`, and an option for each preferred setting that nobody else sets."""
-        found = [] if self.file is None else ["--config", str(self.file)]
+        """Return `--config FILE` and a command-line option for each `preferred` setting that the user has not set."""
+        arguments = [] if self.file is None else ["--config", str(self.file)]
         for name, value in (preferred or {}).items():
             if not self.says(section, name):
-                found += [f"--{name.replace('_', '-')}", str(value)]
-        return found
+                arguments += [f"--{name.replace('_', '-')}", str(value)]
+        return arguments

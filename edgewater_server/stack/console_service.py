@@ -1,7 +1,7 @@
-"""The console as a part of `edgewater up`: where it listens, and its process.
+"""Start the web console as a service of `edgewater up`.
 
-**Delivery**: rows need none of it, so a console that cannot run leaves the others alone. **Bounds**: 127.0.0.1 until
-somebody can sign in, also where the stack listens for other machines.
+Ingestion does not depend on the console, so the other services keep running if it fails. Until a console user exists,
+it listens only on 127.0.0.1, even if the stack accepts connections from other machines.
 """
 
 from __future__ import annotations
@@ -24,13 +24,16 @@ PORT = 8088
 _HOST = "127.0.0.1"
 
 
-def start_console(stack: Stack, kept: Mapping[str, int], host: str) -> int:
-    """Start it; its port: the one of the last start, else the usual one, else any free one. 0: it is not installed."""
+def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str) -> int:
+    """Start the console and return its port, or 0 if it is not installed.
+
+    The port is that of the last run if it is free, otherwise the default port, otherwise any free one.
+    """
     if any(importlib.util.find_spec(name) is None for name in ("starlette", "uvicorn")):
         return 0
     if not has_users(stack.directory) and not is_loopback(host):
         host = _HOST
-    ports = (kept.get("console", PORT), PORT)
+    ports = (saved_ports.get("console", PORT), PORT)
     port = next((port for port in ports if not port_taken(host, port)), 0) or any_free_ports(host, 1)
     command = edgewater_command(
         "console", "--dir", stack.directory, "--host", host, "--port", str(port), "--run-dir", stack.supervisor.run_dir
@@ -40,7 +43,7 @@ def start_console(stack: Stack, kept: Mapping[str, int], host: str) -> int:
 
 
 def line(port: int, directory: Path, host: str) -> str:
-    """What `edgewater up` says of the console of a stack that listens at `host`."""
+    """Return the console's line in the startup banner, for a stack that listens on `host`."""
     if not port:
         return "console not installed: pip install 'edgewater[console]'"
     if is_loopback(host):

@@ -1,10 +1,11 @@
-"""Tells function files, job files and WSGI files apart by their source, without running any of it.
+"""Detect whether a file holds functions or a job by parsing its source, without running it.
 
-    kinds_of(Path("boiler.py"))      {"function"}
+    detect_file_kinds(Path("boiler.py"))      {"function"}
 
-A file that calls `every`, `on_topic` or `on_stream` of Edgewater has functions, as has one with a WSGI application
-named `app` or `application`; one that calls `Job`, or ends in `.sql`, has a job. What a file gets from helpers of its
-own cannot be seen here: `--functions` and `--jobs` say it. The loaders in the files' own processes have the last word.
+A file holds functions if it calls Edgewater's `every`, `on_topic` or `on_stream`, or defines a WSGI application named
+`app` or `application`. It holds a job if it calls `Job` or its name ends in `.sql`. Definitions made through the user's
+own helpers cannot be detected, so `--functions` and `--jobs` set the kind explicitly. The services that load the file
+make the final decision.
 """
 
 from __future__ import annotations
@@ -23,40 +24,40 @@ _PACKAGES = ("edgewater", "edge_agent", "stream_jobs")
 _APPLICATIONS = {"app", "application"}
 
 
-def parsed(file: Path, what: str = "") -> ast.Module:
-    """The Python in a person's file, of which a query has none; StopError when it is not there or no Python."""
-    named = f"{what} file {file}".lstrip()
+def parsed(file: Path, kind: str = "") -> ast.Module:
+    """Return the syntax tree of a user's file (empty for SQL). Raise StopError if it is unreadable or invalid."""
+    label = f"{kind} file {file}".lstrip()
     if not file.is_file():
-        raise StopError(f"{named} does not exist; check the path")
+        raise StopError(f"{label} does not exist; check the path")
     if _is_query(file):
         return ast.Module([], [])
     try:
         with warnings.catch_warnings(action="ignore"):
             return ast.parse(file.read_bytes(), str(file))
     except SyntaxError as error:
-        place = file if error.lineno is None else f"{file}:{error.lineno}"
-        raise StopError(f"{place}: SyntaxError: {error.msg}; fix the file, then start again") from None
+        location = file if error.lineno is None else f"{file}:{error.lineno}"
+        raise StopError(f"{location}: SyntaxError: {error.msg}; fix the file, then start again") from None
     except (OSError, ValueError, RecursionError, MemoryError) as error:
-        raise StopError(f"{named} cannot be read: {error}") from None
+        raise StopError(f"{label} cannot be read: {error}") from None
 
 
 def kinds_of(file: Path) -> set[str]:
-    """`function`, `job` or both; StopError for a file that is neither, with what was looked for."""
+    """Return a set with "function", "job" or both. Raise StopError if the file holds neither."""
     tree = parsed(file)
     if _is_query(file):
         return {"job"}
     names = _our_names(tree)
     calls = (_dotted(node.func) for node in ast.walk(tree) if isinstance(node, ast.Call))
-    found = {names[called] for called in calls if called in names}
+    kinds = {names[called] for called in calls if called in names}
     if _APPLICATIONS & set(_bound(tree.body)):
-        found.add("function")
-    if not found:
+        kinds.add("function")
+    if not kinds:
         raise StopError(
             f"{file} has nothing to run: looked for a function under @every(10), @on_topic(...) or @on_stream(...) of "
-            "edgewater, a Flask or other WSGI application named app, and a Job; where one comes from another file of "
-            f"yours, say which it is: --functions {file} or --jobs {file}"
+            "edgewater, a Flask or other WSGI application named app, and a Job; if it is defined in another of "
+            f"your files, specify the kind: --functions {file} or --jobs {file}"
         )
-    return found
+    return kinds
 
 
 def _is_query(file: Path) -> bool:
@@ -64,32 +65,32 @@ def _is_query(file: Path) -> bool:
 
 
 def _our_names(tree: ast.Module) -> dict[str, str]:
-    """How the file writes what it imports from us -> which kind of file calls it."""
-    found: dict[str, str] = {}
+    """Map the names under which the file can call Edgewater's entry points to the kind of file that they indicate."""
+    kind_by_name: dict[str, str] = {}
     for node in ast.walk(tree):
         if isinstance(node, ast.ImportFrom) and not node.level and (node.module or "").split(".")[0] in _PACKAGES:
             for alias in node.names:
                 if alias.name == "*":
-                    found |= _CALLS
+                    kind_by_name |= _CALLS
                 elif alias.name in _CALLS:
-                    found[alias.asname or alias.name] = _CALLS[alias.name]
+                    kind_by_name[alias.asname or alias.name] = _CALLS[alias.name]
         elif isinstance(node, ast.Import):
             for alias in node.names:
                 if alias.name.split(".")[0] in _PACKAGES:
-                    found |= {f"{alias.asname or alias.name}.{name}": kind for name, kind in _CALLS.items()}
-    return found
+                    kind_by_name |= {f"{alias.asname or alias.name}.{name}": kind for name, kind in _CALLS.items()}
+    return kind_by_name
 
 
 def _dotted(node: ast.expr) -> str:
-    """`a.b.c` for a name or an attribute of one; empty for anything else."""
+    """Return `a.b.c` for a name or attribute expression, or "" for any other expression."""
     if isinstance(node, ast.Attribute):
-        above = _dotted(node.value)
-        return f"{above}.{node.attr}" if above else ""
+        parent = _dotted(node.value)
+        return f"{parent}.{node.attr}" if parent else ""
     return node.id if isinstance(node, ast.Name) else ""
 
 
 def _bound(body: list[ast.stmt]) -> Iterator[str]:
-    """The names that the statements of a module bind, those below `if`, `try` and `with` too."""
+    """Yield the module-level names that `body` binds, including those inside `if`, `try` and `with`."""
     for node in body:
         if isinstance(node, ast.Assign):
             if not isinstance(node.value, ast.Constant):

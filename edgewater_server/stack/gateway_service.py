@@ -1,4 +1,7 @@
-"""The gateway as a part of `edgewater up`. Rows need none of it, so one that cannot run leaves the others alone."""
+"""Start the gateway as a service of `edgewater up`.
+
+Ingestion does not depend on the gateway, so the other services keep running if it fails.
+"""
 
 from __future__ import annotations
 
@@ -19,16 +22,18 @@ from edgewater_server.status.data_directory import any_free_ports, port_taken
 __all__ = ["start_gateway"]
 
 
-def start_gateway(stack: Stack, addresses: Addresses, kept: Mapping[str, int]) -> str:
-    """Start it, at the port of the last start where that is free; its URL, nothing where it is not installed."""
+def start_gateway(stack: Stack, addresses: Addresses, saved_ports: Mapping[str, int]) -> str:
+    """Start the gateway, on the port of the last run if that is free. Return its URL, or "" if it is not installed."""
     if importlib.util.find_spec("uvicorn") is None:
         return ""
     configuration = stack.configuration
     settings = load(GatewaySettings, "gateway", file=configuration.file)
-    read_rules(configuration.file)  # a mistake is told here, with its line
+    read_rules(configuration.file)  # Report invalid rules now, with their line numbers.
     port = settings.port
     if not configuration.says("gateway", "port"):
-        port = next((port for port in (kept.get("gateway", PORT), PORT) if not port_taken(settings.host, port)), 0)
+        port = next(
+            (port for port in (saved_ports.get("gateway", PORT), PORT) if not port_taken(settings.host, port)), 0
+        )
     port = port or any_free_ports(settings.host, 1)
     preferred = {"mqtt": ",".join([addresses.mqtt_url, *configuration.further_brokers]), "lake": addresses.lake}
     values = asdict(settings) | {

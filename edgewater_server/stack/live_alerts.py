@@ -1,7 +1,8 @@
-"""What `edgewater up` tells a person while it runs: alarms, and what does not work, when it comes and when it is over.
+"""The alerts, problems and warnings that `edgewater up` prints while it runs.
 
-**Delivery**: a hint, from the parts' status files. **Bounds**: one line for a trouble at once, then one after PAUSE_S,
-doubling to PAUSE_MAX_S. What comes and goes is over when it was away for QUIET_S, each time for twice as long.
+They are derived from the services' status files, on a best-effort basis. A problem is printed when it appears, again
+after REMINDER_S, and then at doubling intervals up to REMINDER_MAX_S. It is reported as resolved once it has been
+absent for QUIET_S. That time doubles whenever the problem returns, so a flapping problem does not flood the terminal.
 """
 
 from __future__ import annotations
@@ -19,10 +20,11 @@ from edgewater_server.status.warnings import WarningWatch
 
 __all__ = ["News", "TroubleWatch"]
 
-PAUSE_S, PAUSE_MAX_S = 60.0, 3600.0
+PAUSE_S = 60.0
+PAUSE_MAX_S = 3600.0
 QUIET_S = 4.0
 PATIENCE_S = 5.0
-"""What may pass by itself is told when it lasts so long."""
+"""A problem that may be transient is printed only after it has lasted this long."""
 
 
 @dataclass(slots=True)
@@ -39,57 +41,61 @@ class _Known:
 
 
 class TroubleWatch:
-    """Turns the troubles of one look after the other into lines."""
+    """Turns the problems in successive status reports into lines to print."""
 
     def __init__(self) -> None:
         self._known: dict[str, _Known] = {}
 
     def new(self, document: Mapping[str, Any], now_s: float) -> list[str]:
-        """What is to be said now."""
-        pids = {one["name"]: one["pid"] for one in document["processes"] if one["alive"]}
+        """Return the lines to print for this status report."""
+        pids = {process["name"]: process["pid"] for process in document["processes"] if process["alive"]}
         lines = []
-        for trouble in troubles_of(document):
-            line = self._line(self._seen(trouble, pids.get(trouble.part), now_s), now_s)
+        for problem in troubles_of(document):
+            line = self._line(self._seen(problem, pids.get(problem.part), now_s), now_s)
             lines += [line] if line else []
-        for subject, known in list(self._known.items()):
-            if known.seen_s == now_s or known.over:
+        for subject, tracked in list(self._known.items()):
+            if tracked.seen_s == now_s or tracked.over:
                 continue
-            if pids.get(known.trouble.part) != known.pid:
-                del self._known[subject]  # whoever said so has ended, and the next one has not tried yet
-            elif not known.told:
+            if pids.get(tracked.trouble.part) != tracked.pid:
+                # The process that reported the problem has exited, and its successor may not have hit it yet.
                 del self._known[subject]
-            elif now_s >= known.seen_s + known.quiet_s:
-                known.over = True
+            elif not tracked.told:
+                del self._known[subject]
+            elif now_s >= tracked.seen_s + tracked.quiet_s:
+                tracked.over = True
                 lines.append(f"{subject} works again")
         return lines
 
-    def _seen(self, trouble: Trouble, pid: int | None, now_s: float) -> _Known:
-        known = self._known.get(trouble.subject)
-        if known is None or known.trouble.kind != trouble.kind:
-            known = self._known[trouble.subject] = _Known(trouble, pid, now_s, now_s)
-        elif known.over:
-            quiet_s = min(2 * known.quiet_s, PAUSE_MAX_S)
-            known = self._known[trouble.subject] = _Known(trouble, pid, now_s, now_s, quiet_s=quiet_s)
-        known.trouble, known.pid, known.seen_s = trouble, pid, now_s
-        return known
+    def _seen(self, problem: Trouble, pid: int | None, now_s: float) -> _Known:
+        tracked = self._known.get(problem.subject)
+        if tracked is None or tracked.trouble.kind != problem.kind:
+            tracked = self._known[problem.subject] = _Known(problem, pid, now_s, now_s)
+        elif tracked.over:
+            quiet_s = min(2 * tracked.quiet_s, PAUSE_MAX_S)
+            tracked = self._known[problem.subject] = _Known(problem, pid, now_s, now_s, quiet_s=quiet_s)
+        tracked.trouble = problem
+        tracked.pid = pid
+        tracked.seen_s = now_s
+        return tracked
 
-    def _line(self, known: _Known, now_s: float) -> str:
-        trouble = known.trouble
-        if not known.told:
-            if not trouble.at_once and now_s < known.since_s + PATIENCE_S:
+    def _line(self, tracked: _Known, now_s: float) -> str:
+        problem = tracked.trouble
+        if not tracked.told:
+            if not problem.at_once and now_s < tracked.since_s + PATIENCE_S:
                 return ""
-            known.told, known.next_s = True, now_s + known.pause_s
-            return f"{trouble.subject} {trouble.text}"
-        if now_s < known.next_s:
+            tracked.told = True
+            tracked.next_s = now_s + tracked.pause_s
+            return f"{problem.subject} {problem.text}"
+        if now_s < tracked.next_s:
             return ""
-        known.pause_s = min(2 * known.pause_s, PAUSE_MAX_S)
-        known.next_s = now_s + known.pause_s
-        count = f" ({trouble.count})" if trouble.count else ""
-        return f"{trouble.subject} still {trouble.text}{count}"
+        tracked.pause_s = min(2 * tracked.pause_s, PAUSE_MAX_S)
+        tracked.next_s = now_s + tracked.pause_s
+        count = f" ({problem.count})" if problem.count else ""
+        return f"{problem.subject} still {problem.text}{count}"
 
 
 class News:
-    """Of the stack in `directory`."""
+    """Polls the status files of the stack in `directory` for lines to print."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -98,15 +104,15 @@ class News:
         self._warnings = WarningWatch()
 
     def new(self, now_s: float, *, troubles: bool) -> list[str]:
-        """What is to be said now; without `troubles` alarms alone, as while parts still start."""
-        now = look(self._directory, dict)
+        """Return the new lines. With `troubles=False`, as during startup, return only service alerts."""
+        observation = look(self._directory, dict)
         lines = [
-            f"ALARM {alarm.part}: {alarm.text}"
-            for name, file in now.files.items()
-            if now.alive.get(name)
-            for alarm in self._alarms.new(name, file)
+            f"ALARM {alert.part}: {alert.text}"
+            for name, file in observation.files.items()
+            if observation.alive.get(name)
+            for alert in self._alarms.new(name, file)
         ]
         if not troubles:
             return lines
-        document = observe(now, None)
-        return lines + self._troubles.new(document, now_s) + self._warnings.update(now, document, now_s)
+        document = observe(observation, None)
+        return lines + self._troubles.new(document, now_s) + self._warnings.update(observation, document, now_s)

@@ -1,13 +1,13 @@
-"""How other machines join a stack that `edgewater up --host` runs: a CA beside it, the broker's certificate, one line.
+"""Let devices on other machines join a stack that runs with `edgewater up --host`.
 
-    DIR/ca      the CA, whose server is a part of the stack
-    DIR/broker  the broker's key and certificate, for every address of this machine
+    DIR/ca      the certificate authority, whose server runs as a service of the stack
+    DIR/broker  the MQTT broker's key and certificate, valid for every address of this machine
 
-The line has a token that is good for any number of machines until it ends (LINE_LIFE_S); each start prints a new one,
-as `edgewater enroll` does. Programs of this machine go on without certificates, at a port of 127.0.0.1.
+Each start prints a new join command, as `edgewater enroll` does. Its token works for any number of machines until it
+expires. Devices that have joined keep working across restarts, because each start reuses these folders and creates only
+what is missing. Local programs connect without certificates, on a separate port of 127.0.0.1.
 
-**Delivery**: all of it is made anew or found again at each start; a line that was used works on. **Bounds**: this
-machine's addresses are looked at every LOOK_S.
+This machine's addresses are checked for changes every ADDRESS_POLL_INTERVAL_S.
 """
 
 from __future__ import annotations
@@ -45,10 +45,13 @@ _ANYWHERE = "127.0.0.1"
 
 
 class Door:
-    """Of a stack in `directory` whose broker listens at `host`; `device` is the one that it runs itself, or nothing."""
+    """The CA and broker certificate of the stack in `directory`, whose MQTT broker listens on `host`.
+
+    `device` is the name of the stack's own agent, or "" if it has none.
+    """
 
     def __init__(self, directory: Path, host: str, configuration: Configuration, device: str) -> None:
-        """Make what is missing."""
+        """Open the CA, creating it if needed."""
         from edgewater_server.ca.authority import Authority
         from edgewater_server.ca.database import DATABASE
 
@@ -68,46 +71,46 @@ class Door:
 
     # Before the broker starts
 
-    def choose(self, wanted: int | None, kept: Mapping[str, int]) -> tuple[int, int]:
-        """(port of the broker for other machines, 0: any; its port for programs of this one)."""
+    def choose(self, requested: int | None, kept: Mapping[str, int]) -> tuple[int, int]:
+        """Return the broker's TLS port for other machines (0 for any free port) and its port for local programs."""
         port = choose_port(
             "mqtt",
-            wanted=wanted,
+            wanted=requested,
             kept=kept.get("mqtts"),
             usual=MQTTS_PORT,
             taken=lambda port: port_taken(self._host, port),
         )
-        local = kept.get("mqtt", MQTT_PORT)
-        if local in (port, self._plain_text_port) or port_taken(_ANYWHERE, local):
-            local = any_free_ports(_ANYWHERE, 1)
-        return port or 0, local
+        local_port = kept.get("mqtt", MQTT_PORT)
+        if local_port in (port, self._plain_text_port) or port_taken(_ANYWHERE, local_port):
+            local_port = any_free_ports(_ANYWHERE, 1)
+        return port or 0, local_port
 
     def broker_options(self) -> list[str]:
-        """How the broker is started."""
+        """Issue the broker's certificate if needed, and return the command-line options that use it."""
         self._certify()
         return ["--identity", str(self._broker), "--passwords", str(self._ca / PASSWORDS)]
 
     def _certify(self) -> bool:
-        """Have the broker's certificate name this machine as it is reached now; whether its address is another one."""
+        """Reissue the broker's certificate if this machine's names changed. Return True if its main address changed."""
         from edgewater_server.ca.authority import checked_hosts
         from edgewater_server.ca.local_certificates import Folders
         from edgewater_server.ca.machine_addresses import machine_addresses, machine_names
 
-        everywhere = machine_addresses(6 if ":" in self._host else 4)[:10]
-        found = everywhere if client_host(self._host) != self._host else [self._host]
-        named = [host_and_port(self._settings.url)[0]] if self._settings.url else []
-        hosts = checked_hosts([*named, *found, *machine_names(), "localhost", "127.0.0.1", "::1"])
-        before, self._address = self._address, (named or found or [_ANYWHERE])[0]
+        all_addresses = machine_addresses(6 if ":" in self._host else 4)[:10]
+        addresses = all_addresses if client_host(self._host) != self._host else [self._host]
+        configured = [host_and_port(self._settings.url)[0]] if self._settings.url else []
+        hosts = checked_hosts([*configured, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"])
+        previous_address, self._address = self._address, (configured or addresses or [_ANYWHERE])[0]
         folders = Folders(self._authority)
         if folders.hosts(self._broker) != hosts:
             folders.issue("service:mqtt", hosts, self._broker, "", int(time.time()))
-        return before != self._address
+        return previous_address != self._address
 
     # While it runs
 
-    def open(self, stack: Stack, mqtt_port: int, kept: Mapping[str, int]) -> dict[str, int]:
-        """Start the CA's server; the ports to keep."""
-        port = self._ca_port(kept)
+    def open(self, stack: Stack, mqtt_port: int, saved_ports: Mapping[str, int]) -> dict[str, int]:
+        """Start the CA's server, and return the ports to save for the next run."""
+        port = self._ca_port(saved_ports)
         self._ports = {"mqtts": mqtt_port, "ca": port}
         command = edgewater_command(
             "ca",
@@ -126,12 +129,12 @@ class Door:
         stack.supervisor.wait_ready("ca", START_TIMEOUT_S)
         return self._ports
 
-    def _ca_port(self, kept: Mapping[str, int]) -> int:
-        port = self._settings.port if self._configuration.says("ca", "port") else kept.get("ca", 0)
-        if port and (why := port_taken(self._host, port)):
+    def _ca_port(self, saved_ports: Mapping[str, int]) -> int:
+        port = self._settings.port if self._configuration.says("ca", "port") else saved_ports.get("ca", 0)
+        if port and (reason := port_taken(self._host, port)):
             raise StopError(
-                f"port {port}, where other machines get certificates, cannot be had: {why}; end what listens there, or "
-                "set port in section [ca]"
+                f"port {port}, where other machines get certificates, is unavailable: {reason}; stop the program that "
+                "uses it, or set port in section [ca]"
             )
         return port or (any_free_ports(self._host, 1) if port_taken(self._host, _CA_PORT) else _CA_PORT)
 
@@ -139,7 +142,7 @@ class Door:
         return self._settings.url or f"https://{host_port(self._address, self._ports['ca'])}"
 
     def line(self) -> str:
-        """What a person pastes on another machine, and until when."""
+        """Return the command that a user pastes on another machine, followed by its expiry time."""
         from edgewater_server.ca.join_token import LINE_LIFE_S, invitation
 
         self._authority.store.keep(
@@ -152,7 +155,7 @@ class Door:
         return f"{invitation(self._authority, LINE_LIFE_S, now_s)}\n          (until {moment(now_s + LINE_LIFE_S)})"
 
     def moved(self) -> bool:
-        """Whether other machines reach this one under another address since the last call; its certificate names it."""
+        """Update the broker's certificate if needed, and return True if this machine's address has changed."""
         if time.monotonic() < self._look_at_s:
             return False
         self._look_at_s = time.monotonic() + LOOK_S

@@ -1,8 +1,7 @@
 """Validate the settings file of a stack.
 
-`up` checks a saved file with `python -m edgewater_server.stack.settings_check FILE`. That is a process of its
-own because the
-check imports the Python files of the user's alarm receivers.
+`up` checks a saved file with `python -m edgewater_server.stack.settings_check FILE`. The check runs in its own process
+because it imports the Python files of the user's alarm receivers.
 """
 
 from __future__ import annotations

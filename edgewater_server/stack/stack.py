@@ -1,16 +1,17 @@
-"""The embedded stack on one machine: MQTT broker, log, bridge and worker, each a process of its own.
+"""Run the MQTT broker, log, bridge and worker on one machine, each in its own process.
 
     with Stack(Path("data")) as stack:
         addresses = stack.start()
         ...
 
-Everything binds to loopback on free ports, unless told otherwise; clients learn them from the status files. Data lies
-in DIR/{log,lake,agent}, status files and logs in DIR/run.
+By default, servers bind to free loopback ports, which clients read from the status files. Data is stored in
+DIR/{log,lake,agent}, and status files and service logs in DIR/run.
 
-**Delivery**: ending in order (agents, workers, bridge, log and broker) only saves time; any part may be killed at any
-moment.
-**Bounds**: one stack per directory (a lock, held from entering the `with` block on); each start waits at most
-START_TIMEOUT_S.
+Guarantees: any service may be killed at any time. The shutdown order (agents, workers, bridge, then log and broker)
+only saves time.
+
+Limits: the `with` block locks the directory, so only one stack can use it. Each wait for a service to start times out
+after START_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ _LOOPBACK = "127.0.0.1"
 
 @dataclass(frozen=True, slots=True)
 class Addresses:
-    """Where the parts of a running stack are. `mqtt_port` is the one that devices elsewhere use."""
+    """The endpoints of a running stack. `mqtt_port` is the port that devices on other machines use."""
 
     mqtt_url: str
     mqtt_port: int
@@ -50,7 +51,7 @@ class Addresses:
 
 
 class Stack:
-    """The four cloud-side processes under one supervisor, and others beside them."""
+    """The four core services under one supervisor. Jobs, mappings, alarms and agents can be added."""
 
     def __init__(
         self,
@@ -62,7 +63,7 @@ class Stack:
         on_event: Callable[[str], None] | None = None,
         on_check: Callable[[], None] | None = None,
     ) -> None:
-        """`configuration` is what a person has set, as the lake's place; without it everything is in `directory`."""
+        """Prepare a stack that keeps everything in `directory`, unless the user's `configuration` says otherwise."""
         self.directory = directory
         self.configuration = configuration or Configuration()
         self.lake = (configuration and configuration.value("worker", "lake")) or str(directory / "lake")
@@ -112,11 +113,14 @@ class Stack:
         mqtt_options: Sequence[str] = (),
         await_worker: bool = True,
     ) -> Addresses:
-        """Start all four; returns when each is ready. StopError names the one that is not.
+        """Start the four core services and wait until they are ready. Raise StopError if one fails to start.
 
-        The broker listens at `host`, the log on loopback unless its settings say otherwise; port 0 is any free one. A
-        broker with an identity needs `mqtt_local_port`, by which the stack's own parts reach it without certificates.
-        The worker takes longest: who has more to start does that meanwhile, and waits for it then.
+        The broker listens on `host`. The log listens on loopback unless its settings say otherwise. Port 0 selects any
+        free port. A broker that uses TLS needs `mqtt_local_port`, on which the stack's own services connect without
+        certificates.
+
+        The worker is the slowest to start. Pass `await_worker=False` to start other services meanwhile, and wait for it
+        afterwards.
         """
         supervisor = self.supervisor
         self._start(
@@ -148,7 +152,7 @@ class Stack:
         if mqtt_local_port:
             mqtt_url = str(MqttAddress(_LOOPBACK, mqtt_local_port))
         bootstrap = host_port(client_host(log["host"]), log["port"])
-        # A broker or log that is started again must come back where its clients look for it.
+        # A restarted broker or log must listen on the port that its clients already use.
         self._pin_port("mqtt", mqtt["port"])
         self._pin_port("log", log["port"])
         self.addresses = Addresses(mqtt_url, mqtt["port"], bootstrap, self.lake)
@@ -210,12 +214,14 @@ class Stack:
         service.command = command
 
     def start_job(self, name: str, file: Path) -> None:
-        """Start a worker of the job in `file` under a name of its own; `wait_ready` says when it works."""
+        """Start a worker called `name` for the job in `file`, without waiting for it to be ready."""
         self._start_worker(name, ("--job", file), first_tries=1)
 
     def start_mapping(self, name: str) -> None:
-        """Start the process that takes third-party devices' messages by the mappings of the configuration: from the
-        brokers that these or the section [mapping] name, else from the stack's own."""
+        """Start the service that maps messages from third-party devices to rows.
+
+        It subscribes to the brokers named in the mappings or in the section [mapping], or else to the stack's own.
+        """
         addresses = self._started()
         broker = [] if self.configuration.own_broker else ["--mqtt", addresses.mqtt_url]
         self._start(
@@ -232,7 +238,7 @@ class Stack:
         )
 
     def start_alarms(self, name: str) -> None:
-        """Start the process that judges by the alarms of the configuration, and tells who is to know."""
+        """Start the service that evaluates the alarm rules and sends notifications."""
         self._start(
             name, "alarms", "run", *self.configuration.options("alarms"), "--dir", self.directory, first_tries=1
         )
@@ -245,7 +251,7 @@ class Stack:
         drain_timeout_s: float = 30.0,
         first_tries: int = FAILURES_MAX,
     ) -> str:
-        """Start an agent of `device` on this machine; the name of its service."""
+        """Start an agent for `device` on this machine, wait until it is ready, and return its service name."""
         addresses = self._started()
         name = f"agent-{device}"
         preferred: dict[str, str | float | Path] = {
@@ -271,5 +277,5 @@ class Stack:
         return name
 
     def agent_directory(self, device: str) -> Path:
-        """Where the device's spool is."""
+        """Return the directory of the device's spool."""
         return self.directory / "agent" / device

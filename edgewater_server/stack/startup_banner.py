@@ -1,4 +1,4 @@
-"""What `edgewater up` says once everything runs: where it is, and what to do next."""
+"""The banner that `edgewater up` prints once everything runs: the endpoints, and commands to try next."""
 
 from __future__ import annotations
 
@@ -34,14 +34,19 @@ def greeting(
     console: str = "",
     gateway: str = "",
 ) -> str:
-    """The whole text; `taken` says why `mqtt` or `http` is not at its usual port, `join` brings other machines,
-    `console` is its line."""
-    at = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
-    lake_at = f" --dir {shlex.quote(addresses.lake)}" if configuration.says("worker", "lake") else at
+    """Return the banner.
+
+    `taken` explains why "mqtt" or "http" is not on its default port. `join` is the command with which other machines
+    join, and `console` is the console's line.
+    """
+    dir_option = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
+    lake_dir_option = f" --dir {shlex.quote(addresses.lake)}" if configuration.says("worker", "lake") else dir_option
     lines = [f"Edgewater runs in {directory}, ready after {seconds:.1f} s.", ""]
-    elsewhere = "" if join else _from_elsewhere(mqtt_host, addresses.mqtt_port)
-    lines.append(f"  MQTT    {addresses.mqtt_url}{elsewhere}{_why(taken, 'mqtt')}")
-    lines += [f"          {redacted(urls)}   (devices there are heard, too)" for urls in configuration.further_brokers]
+    remote_hint = "" if join else _from_elsewhere(mqtt_host, addresses.mqtt_port)
+    lines.append(f"  MQTT    {addresses.mqtt_url}{remote_hint}{_why(taken, 'mqtt')}")
+    lines += [
+        f"          {redacted(urls)}   (the bridge also subscribes here)" for urls in configuration.further_brokers
+    ]
     lines += [f"  HTTP    {url}{_why(taken, 'http')}" for url in http_urls]
     lines += [
         *([f"  calls   {gateway}/f/NAME/"] if gateway else ()),
@@ -49,8 +54,8 @@ def greeting(
         f"  lake    {addresses.lake}",
         *([f"  {console}"] if console else ()),
         "",
-        f'  query   edgewater query{lake_at} "{_QUERY}"',
-        f"  status  edgewater status{at}",
+        f'  query   edgewater query{lake_dir_option} "{_QUERY}"',
+        f"  status  edgewater status{dir_option}",
     ]
     if not with_agent:
         lines.append(f"  send    edgewater agent run --device NAME --mqtt {addresses.mqtt_url}")
@@ -62,12 +67,12 @@ def greeting(
     return "\n".join([*lines, "", "Ctrl-C ends"])
 
 
-def _why(taken: Mapping[str, str], what: str) -> str:
-    return f"   ({taken[what]})" if what in taken else ""
+def _why(taken: Mapping[str, str], protocol: str) -> str:
+    return f"   ({taken[protocol]})" if protocol in taken else ""
 
 
 def _from_elsewhere(mqtt_host: str, port: int) -> str:
-    """What other machines write instead, where the broker listens for them, with a certificate."""
+    """Return a note with the broker's TLS URL for other machines, or "" if it listens only on loopback."""
     if is_loopback(mqtt_host):
         return ""
     host = mqtt_host if client_host(mqtt_host) == mqtt_host else socket.gethostname()

@@ -1,14 +1,18 @@
-"""Runs the product's processes as children: start, wait until ready, start again when one dies, end in order.
+"""Supervise Edgewater's services as child processes: start them, restart them when they exit, and stop them in order.
 
-A child is ready when its status file names its pid. A child that ends by itself is started again after a
-back-off. A needed child that fails over and over - before it is ready, or soon after - stops the supervisor with the
-end of its log. An optional child is retried forever, at most RETRY_MAX_S apart, and `Service.failure` says why.
+A child is ready when its status file contains its pid. A child that exits is restarted after a backoff. If a required
+child keeps failing, before it is ready or soon after, the supervisor raises StopError with the end of the child's log.
+An optional child is retried forever, at most RETRY_MAX_S apart, and `Service.failure` says why.
 
-**Delivery**: children are asked to end when the supervisor ends in whatever way (also `kill -9`: the kernel
-sends them SIGTERM), and each of them survives `kill -9` by itself, so nothing here is needed for safety.
-**Bounds**: back-off 0.2 s to 5 s, FAILURES_MAX failed starts in a row (before the first that
-worked: `first_tries`), RAPID_ENDS_MAX ends in a row within RAN_WELL_S, `end_timeout_s` from SIGTERM to SIGKILL (a
-second Ctrl-C: at once), LOG_BYTES_MAX of a child's log, twice.
+Guarantees: the kernel sends SIGTERM to the children when the supervisor dies, even by `kill -9`. Every service also
+recovers from `kill -9` by itself, so data safety does not depend on this module.
+
+Limits:
+- The backoff grows from 0.2 s to 5 s.
+- A required child may fail to start FAILURES_MAX times in a row, or `first_tries` times if it has never been ready.
+- It may exit RAPID_EXITS_MAX times in a row within STABLE_AFTER_S of starting.
+- SIGKILL follows SIGTERM after `end_timeout_s`, or immediately on a second Ctrl-C.
+- A service log is rotated at LOG_BYTES_MAX, and one old log is kept.
 """
 
 from __future__ import annotations
@@ -51,19 +55,19 @@ _SLOW_BACKOFF = Backoff(0.2, RETRY_MAX_S)
 _FAILURE_CHARACTERS_MAX = 500
 _PR_SET_PDEATHSIG = 1
 _USAGE_STATUS = 2
-"""Exit status for a command line that is not understood: trying it again cannot help."""
+"""The exit status for an invalid command line, which a retry cannot fix."""
 _INTERRUPTS = {signal.SIGINT, signal.SIGTERM}
 _TAIL_BYTES = 2000
 _TAIL_LINES = 15
 _MESSAGE = "edgewater: "
-"""How a command begins the one line that says what a person has to do."""
+"""The prefix of the one-line error message that a failing command prints."""
 
 
 @dataclass(slots=True)
 class Service:
-    """One child: `name` is its status file's name, `command` its command line.
+    """A child process. `name` is also the name of its status file and its log.
 
-    Children of the same `group`, started one after the other, are ended at once.
+    Children with the same `group` that were started consecutively are stopped in parallel.
     """
 
     name: str
@@ -73,9 +77,9 @@ class Service:
     group: str = ""
     first_tries: int = FAILURES_MAX
     needed: bool = True
-    """Whether the others end with it when it cannot run. Otherwise it is retried forever."""
+    """Whether the whole stack stops if this child cannot run. Otherwise it is retried forever."""
     failure: str = ""
-    """Why an optional child keeps failing. It is cleared once the child is ready and has run for RAN_WELL_S."""
+    """Why an optional child keeps failing. It is cleared once the child is ready and has run for STABLE_AFTER_S."""
     process: subprocess.Popen[bytes] | None = None
     restart: bool = True
     failures: int = 0
@@ -84,13 +88,13 @@ class Service:
     started_at_s: float = 0.0
     start_again_at_s: float = 0.0
     log_start: int = 0
-    """Where in its log the output of its present process begins."""
+    """The position in the log at which the current process's output starts."""
     announce: bool = False
-    """Started again, and nobody was told yet that it is ready."""
+    """Whether the child was restarted and its recovery has not been reported yet."""
 
 
 def ends_with_us() -> Callable[[], None]:
-    """What a child does before it becomes its program, so that it ends with this process, however that ends."""
+    """Return a `preexec_fn` that makes the child receive SIGTERM when this process exits for any reason."""
     parent = os.getpid()
     # Loaded before the fork: between fork and exec the child calls nothing but prctl, getppid and kill.
     prctl = ctypes.CDLL(None).prctl
@@ -106,16 +110,16 @@ def ends_with_us() -> Callable[[], None]:
 
 @contextlib.contextmanager
 def _uninterrupted() -> Iterator[None]:
-    """Ctrl-C waits: between the start of a child and the note of its id, nobody would know it to end it."""
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, _INTERRUPTS)
+    """Delay SIGINT and SIGTERM, so that they cannot arrive between starting a child and recording its pid."""
+    previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _INTERRUPTS)
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
 def _how(returncode: int) -> str:
-    """For instance `ended with exit status 1`."""
+    """Return a phrase such as `ended with exit status 1`."""
     if returncode >= 0:
         return f"ended with exit status {returncode}"
     with contextlib.suppress(ValueError):
@@ -124,9 +128,9 @@ def _how(returncode: int) -> str:
 
 
 class Supervisor:
-    """Children in the order they were started; ended in the reverse order, also on leaving a `with` block.
+    """Runs children and stops them in reverse start order, also on leaving a `with` block.
 
-    `on_event` is told what happens to children by themselves, `on_check` is called with each `check`.
+    `on_event` receives messages about exits, restarts and slow starts. `on_check` is called by every `check()`.
     """
 
     def __init__(
@@ -134,8 +138,7 @@ class Supervisor:
     ) -> None:
         self.run_dir = run_dir
         self.copies_dir = run_dir.absolute() / "last-good"
-        """The copies of the user's files that the children read, in a folder for each
-        (`edgewater/system/last_good_files.py`)."""
+        """Holds a folder for each child with its copies of the user's files (`edgewater/system/last_good_files.py`)."""
         self.services: dict[str, Service] = {}
         self._on_event = on_event
         self._on_check = on_check
@@ -154,7 +157,7 @@ class Supervisor:
         self.end_all()
 
     def log_path(self, name: str) -> Path:
-        """Where a child's standard output and error go."""
+        """Return the file that receives a child's standard output and standard error."""
         return self.run_dir / f"{name}.log"
 
     def start(self, service: Service) -> Service:
@@ -180,51 +183,54 @@ class Supervisor:
             )
 
     def status(self, name: str) -> dict[str, Any] | None:
-        """The status that the child's present process wrote, or None before it is ready."""
+        """Return the status that the child's current process wrote, or None if it has not written one yet."""
         process = self.services[name].process
-        found = read_status(self.run_dir, name)
-        return found if found is not None and process is not None and found.get("pid") == process.pid else None
+        status = read_status(self.run_dir, name)
+        return status if status is not None and process is not None and status.get("pid") == process.pid else None
 
     def wait_ready(
         self, name: str, timeout_s: float = 30.0, ready: Callable[[dict[str, Any]], object] = lambda _status: True
     ) -> dict[str, Any]:
-        """The child's first status for which `ready` holds; StopError with the end of its log when it does not come.
+        """Wait until the child has a status for which `ready` is true, and return that status.
 
-        What takes longer than a moment is told, with what the child waits for."""
+        A slow start is reported to `on_event`, with what the child is waiting for. On timeout, raise StopError with the
+        end of the child's log.
+        """
         deadline = time.monotonic() + timeout_s
-        tell_s = time.monotonic() + MOMENT_S
-        while (found := self.status(name)) is None or not ready(found):
+        notice_at_s = time.monotonic() + MOMENT_S
+        while (status := self.status(name)) is None or not ready(status):
             self.check()
-            if time.monotonic() >= tell_s:
-                tell_s = time.monotonic() + 3 * MOMENT_S
-                what = "" if found is None else found.get("waiting_for") or found.get("last_error") or ""
-                self._on_event(f"waiting for {name}" + (f", which waits for {what}" if what else " to be ready"))
+            if time.monotonic() >= notice_at_s:
+                notice_at_s = time.monotonic() + 3 * MOMENT_S
+                reason = "" if status is None else status.get("waiting_for") or status.get("last_error") or ""
+                self._on_event(f"waiting for {name}" + (f", which waits for {reason}" if reason else " to be ready"))
             if time.monotonic() > deadline:
                 raise StopError(f"{name} was not ready after {timeout_s:g} s{self.last_words(name)}")
             time.sleep(0.05)
-        return found
+        return status
 
     def check(self) -> list[str]:
-        """Start again what has ended and is due; the names of those that ended since the last check."""
-        ended = []
+        """Restart the children whose backoff has elapsed, and return the names of those that have just exited."""
+        exited = []
         for service in [*self.services.values()]:
             process = service.process
             if process is not None and process.poll() is not None and service.restart:
-                ended.append(service.name)
+                exited.append(service.name)
                 self._ended(service, _how(process.returncode), is_usage_error=process.returncode == _USAGE_STATUS)
             elif process is None and service.restart and time.monotonic() >= service.start_again_at_s:
                 service.restarts += 1
                 service.announce = True
                 self._respawn(service)
             elif service.announce and process is not None and self._has_recovered(service):
-                service.announce, service.failure = False, ""
+                service.announce = False
+                service.failure = ""
                 self._on_event(f"{service.name} runs again (process {process.pid}, start {service.restarts + 1})")
         if self._on_check is not None:
             self._on_check()
         if time.monotonic() >= self._logs_at_s:
             self._logs_at_s = time.monotonic() + _LOGS_INTERVAL_S
             self._bound_logs()
-        return ended
+        return exited
 
     def _respawn(self, service: Service) -> None:
         try:
@@ -238,36 +244,38 @@ class Supervisor:
         return self.has_run_well(service.name) if service.failure else self.status(service.name) is not None
 
     def has_run_well(self, name: str) -> bool:
-        """Return True if the child's current process is ready and has run for RAN_WELL_S."""
+        """Return True if the child's current process is ready and has run for STABLE_AFTER_S."""
         return time.monotonic() - self.services[name].started_at_s >= RAN_WELL_S and self.status(name) is not None
 
-    def _ended(self, service: Service, how: str, *, is_usage_error: bool = False) -> None:
+    def _ended(self, service: Service, exit_description: str, *, is_usage_error: bool = False) -> None:
         was_ready = self.status(service.name) is not None
-        ran_well = time.monotonic() - service.started_at_s >= RAN_WELL_S
+        was_stable = time.monotonic() - service.started_at_s >= RAN_WELL_S
         service.process = None
         service.failures = 0 if was_ready else service.failures + 1
-        service.rapid_ends = 0 if ran_well else service.rapid_ends + 1
+        service.rapid_ends = 0 if was_stable else service.rapid_ends + 1
         if was_ready:
             service.first_tries = FAILURES_MAX
         if is_usage_error and not was_ready:
             service.failures = max(service.failures, service.first_tries)
-        is_hopeless = service.failures >= service.first_tries or service.rapid_ends >= RAPID_ENDS_MAX
-        if is_hopeless and service.needed:
+        is_exhausted = service.failures >= service.first_tries or service.rapid_ends >= RAPID_ENDS_MAX
+        if is_exhausted and service.needed:
             service.restart = False
-            again = f" {service.rapid_ends} times in a row, the last time" if service.rapid_ends > 1 else ""
-            raise StopError(f"{service.name} {how}{again}{self.last_words(service.name)}")
-        delay_s = (_SLOW_BACKOFF if is_hopeless else _BACKOFF).after_s(max(service.failures + 1, service.rapid_ends))
+            repeats = f" {service.rapid_ends} times in a row, the last time" if service.rapid_ends > 1 else ""
+            raise StopError(f"{service.name} {exit_description}{repeats}{self.last_words(service.name)}")
+        delay_s = (_SLOW_BACKOFF if is_exhausted else _BACKOFF).after_s(max(service.failures + 1, service.rapid_ends))
         service.start_again_at_s = time.monotonic() + delay_s
         if not service.needed and (service.failure or max(service.failures, service.rapid_ends) >= REPORTED_FAILURES):
-            self._record_failure(service, how)
+            self._record_failure(service, exit_description)
         else:
-            self._on_event(f"{service.name} {how}; starting again in {delay_s:.1f} s")
+            self._on_event(f"{service.name} {exit_description}; starting again in {delay_s:.1f} s")
 
-    def _record_failure(self, service: Service, how: str) -> None:
+    def _record_failure(self, service: Service, exit_description: str) -> None:
         """Keep the latest reason for the status. Report only the first, since the retries may go on for days."""
         last_line = self.tail(service.name).rpartition("\n")[2]
         is_first = not service.failure
-        service.failure = printable(f"{how}: {last_line.partition(_MESSAGE)[2] or last_line}")[:_FAILURE_CHARACTERS_MAX]
+        service.failure = printable(f"{exit_description}: {last_line.partition(_MESSAGE)[2] or last_line}")[
+            :_FAILURE_CHARACTERS_MAX
+        ]
         if is_first:
             self._on_event(
                 f"{service.name} keeps failing: it {service.failure}; the other services continue, and it is retried "
@@ -275,7 +283,7 @@ class Supervisor:
             )
 
     def _bound_logs(self) -> None:
-        """A log that has grown too long becomes its `.old`, the only one kept. Its writer goes on at the beginning."""
+        """Copy each oversized log to `.log.old`, replacing the previous copy, and truncate it in place."""
         for path in self.run_dir.glob("*.log"):
             with contextlib.suppress(OSError):
                 if path.stat().st_size > LOG_BYTES_MAX:
@@ -283,13 +291,13 @@ class Supervisor:
                     os.truncate(path, 0)
 
     def last_words(self, name: str) -> str:
-        """Why a child's last process ended, to follow its name: its own message, else the end of its log."""
+        """Return text to append to a child's name: its last error message, or else the end of its log."""
         tail, log = self.tail(name), self.log_path(name)
-        _, said, message = tail.rpartition("\n")[2].partition(_MESSAGE)
-        return f": {message}" if said else f"; its log, {log}, ends:\n{tail}"
+        _, prefix, message = tail.rpartition("\n")[2].partition(_MESSAGE)
+        return f": {message}" if prefix else f"; its log, {log}, ends:\n{tail}"
 
     def tail(self, name: str) -> str:
-        """The end, at most 2,000 bytes and 15 lines, of what a child's last process wrote to its log."""
+        """Return the end of the log of the child's latest process, at most 2,000 bytes and 15 lines."""
         start = self.services[name].log_start if name in self.services else 0
         with contextlib.suppress(OSError), self.log_path(name).open("rb") as log:
             end = log.seek(0, os.SEEK_END)
@@ -299,12 +307,15 @@ class Supervisor:
         return "(no log)"
 
     def end(self, name: str, timeout_s: float | None = None) -> int | None:
-        """SIGTERM one child for good and wait; SIGKILL after `timeout_s`. Its exit status (None: it did not run)."""
+        """Stop a child permanently with SIGTERM, or SIGKILL after `timeout_s`.
+
+        Return its exit status, or None if it was not running.
+        """
         service = self.services[name]
         return self._end([service], timeout_s)[0]
 
     def restart(self, name: str, *, by_signal: bool = False) -> None:
-        """End a child in order and start it again. `by_signal`: once it is ready, it renews itself on SIGUSR1."""
+        """Stop a child gracefully and start it again. With `by_signal`, a ready child gets SIGUSR1 instead."""
         service = self.services[name]
         if by_signal and service.process is not None and self.status(name) is not None:
             service.process.send_signal(signal.SIGUSR1)
@@ -316,12 +327,12 @@ class Supervisor:
         self._respawn(service)
 
     def _end(self, services: Sequence[Service], timeout_s: float | None = None) -> list[int | None]:
-        """SIGTERM to all of them, then wait for each."""
+        """Send SIGTERM to all `services`, then wait for each one."""
         for service in services:
             service.restart = False
             if service.process is not None and service.process.poll() is None:
                 service.process.send_signal(signal.SIGTERM)
-        found: list[int | None] = []
+        exit_statuses: list[int | None] = []
         for service in services:
             process = service.process
             if process is not None:
@@ -332,11 +343,11 @@ class Supervisor:
                     process.kill()
                     process.wait()
                 service.process = None
-            found.append(None if process is None else process.returncode)
-        return found
+            exit_statuses.append(None if process is None else process.returncode)
+        return exit_statuses
 
     def end_all(self) -> None:
-        """End every child, from the last started to the first; interrupted by another Ctrl-C: kill the rest at once."""
+        """Stop all children in reverse start order. Another Ctrl-C kills the remaining ones immediately."""
         stages: list[list[Service]] = []
         for service in reversed(self.services.values()):
             if stages and service.group and stages[-1][0].group == service.group:

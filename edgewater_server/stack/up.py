@@ -1,12 +1,13 @@
-"""`edgewater up`: the whole stack in the foreground until Ctrl-C, with a person's functions, jobs and mappings.
+"""`edgewater up`: run the whole stack in the foreground, with the user's functions, jobs and mappings, until Ctrl-C.
 
-Steps, in order: lock the directory; start broker, log, bridge and worker, then a worker for each job file, the mapping,
-and the agent; say where everything is; then keep it running, and print what happens: a part that ended and was started
-again, an alarm, a function that fails. Started again on the same directory it goes on where it stopped.
+It locks the directory and starts the broker, log, bridge and worker, then a worker for each job file, the mapping
+service and the agent. It prints the endpoints, and from then on prints events such as restarts, alerts and failing
+functions. A later run on the same directory resumes where this one stopped.
 
-**Delivery**: nothing is kept here but ports and the copies of `saved_files.py`; every part may be killed at any moment,
-this process too (the kernel tells its children to end). **Bounds**: those of `service_supervisor.py`; LOADING_TIMEOUT_S
-for function files; one line an event.
+Guarantees: `up` itself stores only the ports and the file copies of `auto_reload.py`. Any service may be killed at any
+time, and so may `up`; the kernel then signals its children to stop.
+
+Limits: function files must load within LOADING_TIMEOUT_S. See `supervisor.py` for the restart limits.
 """
 
 from __future__ import annotations
@@ -29,8 +30,7 @@ from edgewater.protocol.names import check_device, device_name
 from edgewater.system.status_file import StatusFile
 from edgewater.text.escaping import escaped_lines
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.stack.console_service import line as console_line
-from edgewater_server.stack.console_service import start_console
+from edgewater_server.stack import console_service
 from edgewater_server.stack.gateway_service import start_gateway
 from edgewater_server.status.data_directory import any_free_ports, choose_port, port_taken
 from edgewater_server.status.service_logs import log_line
@@ -61,20 +61,20 @@ _USUAL_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
 
 
 def loading_failure(status: Mapping[str, Any]) -> tuple[bool, str]:
-    """(whether every function of the agent runs, what keeps one from being loaded), by the agent's status."""
-    functions = [one for one in status.get("functions") or () if isinstance(one, dict)]
-    for one in functions:
-        if not one.get("version") and one.get("last_error"):
-            return False, f"{one.get('name')}: {one['last_error']}"
-    return bool(functions) and all(one.get("version") for one in functions), ""
+    """Return whether the agent's `status` shows all functions as loaded, and the first load error or ""."""
+    functions = [function for function in status.get("functions") or () if isinstance(function, dict)]
+    for function in functions:
+        if not function.get("version") and function.get("last_error"):
+            return False, f"{function.get('name')}: {function['last_error']}"
+    return bool(functions) and all(function.get("version") for function in functions), ""
 
 
 class Up:
     """One run of `edgewater up`."""
 
     def __init__(self, options: UpOptions, out: TextIO | None = None) -> None:
-        """Check what can be checked before anything starts. StopError says what a person has to do."""
-        # Once imported, Faust has no spec to be found by.
+        """Validate the options and settings before anything starts. Raise StopError if they are unusable."""
+        # `find_spec` fails for Faust once it is imported, because its module has no spec.
         missing = [name for name in _NEEDED if not sys.modules.get(name) and importlib.util.find_spec(name) is None]
         if missing:
             raise StopError(f"`edgewater up` needs {', '.join(missing)}, not installed: pip install 'edgewater[all]'")
@@ -89,16 +89,16 @@ class Up:
         self._device = options.device or self._agent_settings.device or device_name(socket.gethostname())
         self._host = options.host or self._mqtt.host
         self._door: Door | None = None
-        """Where other machines come in, unless settings name a certificate for the broker."""
-        says_http_host = not options.host and self._configuration.says("agent", "http_host")
-        self._http_host = self._agent_settings.http_host if says_http_host else self._host
+        """Set if other machines can connect and the settings name no certificate for the broker."""
+        has_http_host = not options.host and self._configuration.says("agent", "http_host")
+        self._http_host = self._agent_settings.http_host if has_http_host else self._host
         for host in (self._host, self._http_host):
-            if why := port_taken(host, 0):
-                raise StopError(f"cannot listen at --host {quoted(host)}: {why}; use an address of this machine")
+            if reason := port_taken(host, 0):
+                raise StopError(f"cannot listen at --host {quoted(host)}: {reason}; use an address of this machine")
         check_device(self._device)
         self._ports: dict[str, int] = {}
         self._taken: dict[str, str] = {}
-        """`mqtt` or `http` -> who has its usual port."""
+        """Maps "mqtt" or "http" to the reason why its default port is not used."""
         self._state = "starting"
         self._failure = ""
         self._address_error = ""
@@ -114,7 +114,7 @@ class Up:
         self._status = StatusFile(None, "up")
 
     def run(self) -> int:
-        """Until SIGINT or SIGTERM; the exit status. StopError when a part cannot run."""
+        """Run until SIGINT or SIGTERM, and return the exit status. Raise StopError if a required service cannot run."""
         signal.signal(signal.SIGTERM, _interrupt)
         # A shell starts background jobs with SIGINT ignored, which children would inherit.
         signal.signal(signal.SIGINT, _interrupt)
@@ -139,7 +139,7 @@ class Up:
                         with_agent=bool(self._agent),
                         taken=self._taken,
                         join="" if self._door is None else self._door.line(),
-                        console=console_line(self._console_port, self.options.directory, self._host),
+                        console=console_service.line(self._console_port, self.options.directory, self._host),
                         gateway=self._gateway,
                     )
                 )
@@ -166,9 +166,10 @@ class Up:
     # Starting
 
     def _start(self) -> Addresses:
-        options, stack = self.options, self._stack
+        options = self.options
+        stack = self._stack
         assert stack.lock is not None, "entered"
-        kept = stack.lock.ports()
+        saved_ports = stack.lock.ports()
         for line in self._not_followed:
             self._say(line)
         for line in self._configuration.unused_files(options.directory):
@@ -181,23 +182,23 @@ class Up:
                 "since there is no authentication; MQTT asks for certificates"
             )
         if not is_loopback(self._host) and not self._mqtt.identity:
-            own = self._device if options.functions else ""
-            self._door = Door(options.directory, self._host, self._configuration, own)
-        wanted = options.mqtt_port
-        if wanted is None and self._configuration.says("mqtt", "port"):
-            wanted = self._mqtt.port
-        port = self._choose("mqtt", wanted, kept) if self._door is None else 0
+            own_device = self._device if options.functions else ""
+            self._door = Door(options.directory, self._host, self._configuration, own_device)
+        requested_port = options.mqtt_port
+        if requested_port is None and self._configuration.says("mqtt", "port"):
+            requested_port = self._mqtt.port
+        port = self._choose("mqtt", requested_port, saved_ports) if self._door is None else 0
         log_port = self._log_port
         if log_port is None:
-            log_port = kept.get("log", 0)
+            log_port = saved_ports.get("log", 0)
             if log_port and port_taken("127.0.0.1", log_port):
                 log_port = 0
         local_port = 0
         if self._mqtt.identity:
             local_port = self._mqtt.local_port or any_free_ports("127.0.0.1", 1)
         if self._door is not None:
-            port, local_port = self._door.choose(wanted, kept)
-        self._console_port = start_console(stack, kept, self._host)
+            port, local_port = self._door.choose(requested_port, saved_ports)
+        self._console_port = console_service.start_console(stack, saved_ports, self._host)
         addresses = stack.start(
             host=self._host,
             mqtt_port=port,
@@ -207,28 +208,29 @@ class Up:
             await_worker=False,
         )
         self._ports = {
-            **kept,
+            **saved_ports,
             "mqtt": addresses.mqtt_port if self._door is None else local_port,
-            **({} if self._door is None else self._door.open(stack, addresses.mqtt_port, kept)),
+            **({} if self._door is None else self._door.open(stack, addresses.mqtt_port, saved_ports)),
             "log": int(addresses.bootstrap_servers.rpartition(":")[2]),
             **({"console": self._console_port} if self._console_port else {}),
         }
-        self._gateway = start_gateway(stack, addresses, kept)
+        self._gateway = start_gateway(stack, addresses, saved_ports)
         if self._gateway:
             self._ports["gateway"] = int(self._gateway.rpartition(":")[2])
         stack.lock.keep_ports(self._ports)
         self._start_jobs_and_others()
         if options.functions or self._agent_settings.functions:
-            self._start_agent(self._http_port(kept))
+            self._start_agent(self._http_port(saved_ports))
             if urls := self._http_urls():
                 stack.lock.keep_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
         stack.supervisor.wait_ready("worker", START_TIMEOUT_S)
         return addresses
 
     def _start_jobs_and_others(self) -> None:
-        options, stack = self.options, self._stack
+        options = self.options
+        stack = self._stack
         if options.jobs or self._configuration.alarms:
-            stack.supervisor.wait_ready("worker", START_TIMEOUT_S)  # it makes the lake
+            stack.supervisor.wait_ready("worker", START_TIMEOUT_S)  # The default worker creates the lake.
         names = worker_names(options.jobs)
         for name, file in zip(names, options.jobs, strict=True):
             self._saved.watch(JobFile(file, stack.supervisor, [name]))
@@ -236,20 +238,22 @@ class Up:
         names += self._start_by_file(stack)
         for name in names:
             if name == "mapping" and self._configuration.maps_from_elsewhere:
-                # A broker that is not ours may be away for a while; `status` says so.
+                # Do not wait for an external broker, which may be down; `status` reports that.
                 stack.supervisor.wait_ready(name, START_TIMEOUT_S)
             else:
                 stack.supervisor.wait_ready(name, START_TIMEOUT_S, lambda status: status.get("ready", True))
 
-    def _http_port(self, kept: Mapping[str, int]) -> int:
-        """The port of the first function that is served over HTTP; the next ones have the following."""
-        wanted = self.options.http_port
-        if wanted is None and self._configuration.says("agent", "http_port"):
-            wanted = self._agent_settings.http_port
-        return self._choose("http", wanted, kept) or any_free_ports(self._http_host, len(self.options.functions))
+    def _http_port(self, saved_ports: Mapping[str, int]) -> int:
+        """Return the port of the first HTTP function. Further functions use the ports after it."""
+        requested = self.options.http_port
+        if requested is None and self._configuration.says("agent", "http_port"):
+            requested = self._agent_settings.http_port
+        return self._choose("http", requested, saved_ports) or any_free_ports(
+            self._http_host, len(self.options.functions)
+        )
 
     def _start_by_file(self, stack: Stack) -> list[str]:
-        """Start what the settings file alone has; the names of these parts."""
+        """Start the mapping and alarms services if the settings file needs them, and return their names."""
         names = []
         if self._configuration.mappings:
             names.append("mapping")
@@ -259,20 +263,20 @@ class Up:
             stack.start_alarms("alarms")
         return names
 
-    def _choose(self, what: str, wanted: int | None, kept: Mapping[str, int]) -> int:
-        """The port for `what`, 0 for any free one."""
-        host = self._http_host if what == "http" else self._host
-        found = choose_port(
-            what,
-            wanted=wanted,
-            kept=kept.get(what),
-            usual=_USUAL_PORTS[what],
+    def _choose(self, protocol: str, requested: int | None, saved_ports: Mapping[str, int]) -> int:
+        """Return the port for "mqtt" or "http", or 0 for any free port."""
+        host = self._http_host if protocol == "http" else self._host
+        chosen = choose_port(
+            protocol,
+            wanted=requested,
+            kept=saved_ports.get(protocol),
+            usual=_USUAL_PORTS[protocol],
             taken=lambda port: port_taken(host, port),
         )
-        if found is None and wanted is None:
-            usual = _USUAL_PORTS[what]
-            self._taken[what] = f"port {usual} is {port_taken(host, usual) or 'free again'}"
-        return found or 0
+        if chosen is None and requested is None:
+            default = _USUAL_PORTS[protocol]
+            self._taken[protocol] = f"port {default} is {port_taken(host, default) or 'free again'}"
+        return chosen or 0
 
     def _start_agent(self, http_port: int) -> None:
         stack = self._stack
@@ -285,15 +289,15 @@ class Up:
             first_tries=1,
         )
         deadline_s = time.monotonic() + LOADING_TIMEOUT_S
-        tell_s = time.monotonic() + MOMENT_S
+        notice_at_s = time.monotonic() + MOMENT_S
         while True:
             loaded, failure = loading_failure(stack.supervisor.status(self._agent) or {})
             if failure:
                 raise StopError(f"function file {failure}")
             if loaded:
                 break
-            if time.monotonic() > tell_s:
-                tell_s = deadline_s
+            if time.monotonic() > notice_at_s:
+                notice_at_s = deadline_s
                 self._event("waiting for the functions: a file takes long to load")
             if time.monotonic() > deadline_s:
                 raise StopError(
@@ -301,18 +305,22 @@ class Up:
                     f"level?{stack.supervisor.last_words(self._agent)}"
                 )
             if self._agent in stack.supervisor.check():
-                words = stack.supervisor.last_words(self._agent)
-                raise StopError(f"{self._agent} ended before its functions were loaded{words}")
+                details = stack.supervisor.last_words(self._agent)
+                raise StopError(f"{self._agent} ended before its functions were loaded{details}")
             time.sleep(0.05)
         if not self._configuration.sends_elsewhere:
-            # A broker that is not ours may be away for a while; `status` says so.
+            # Wait only for the stack's own broker. An external one may be down, which `status` reports.
             stack.supervisor.wait_ready(self._agent, START_TIMEOUT_S, lambda status: status.get("connected"))
 
     def _http_urls(self) -> list[str]:
         if not self._agent:
             return []
         status = self._stack.supervisor.status(self._agent) or {}
-        return [str(one["url"]) for one in status.get("functions") or () if isinstance(one, dict) and one.get("url")]
+        return [
+            str(function["url"])
+            for function in status.get("functions") or ()
+            if isinstance(function, dict) and function.get("url")
+        ]
 
     # Running
 
@@ -334,7 +342,7 @@ class Up:
                 self._event(f"warning: the broker's certificate cannot be updated, which is retried: {error}")
 
     def _checked(self) -> None:
-        """With every look at the parts: say how we are, and pass on what they say."""
+        """Write the status file of `up` and print new alerts, at most once per _STATUS_INTERVAL_S."""
         now_s = time.monotonic()
         if now_s >= self._status_at_s:
             self._status_at_s = now_s + _STATUS_INTERVAL_S
@@ -364,10 +372,10 @@ class Up:
             ],
         )
 
-    # Saying
+    # Output
 
     def _say(self, text: str) -> None:
-        # Whoever read it may be gone, or the disk it goes to full: no reason to end the stack.
+        # A closed pipe or a full disk must not stop the stack.
         with contextlib.suppress(OSError):
             print(text, file=self._out, flush=True)
 

@@ -1,4 +1,4 @@
-"""What the command line of `edgewater up` says, with its files told apart."""
+"""The command-line options of `edgewater up`."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ __all__ = ["UpOptions", "sorted_files", "worker_names"]
 
 @dataclass(frozen=True, kw_only=True)
 class UpOptions:
-    """What the command line says. A port of None: the one of the last start, else the usual one if it is free."""
+    """The parsed options. A port of None means the port of the last run, or else the default port if it is free."""
 
     directory: Path = DIRECTORY_DEFAULT
     files: tuple[Path, ...] = ()
-    """Functions and jobs, told apart by what is in them."""
+    """Files that are classified as functions or jobs by their content."""
     functions: tuple[Path, ...] = ()
     jobs: tuple[Path, ...] = ()
     config: Path | None = None
@@ -30,20 +30,20 @@ class UpOptions:
 
 
 def sorted_files(options: UpOptions) -> UpOptions:
-    """`files` among the functions and the jobs; StopError when one is not there, or nothing that can be run."""
-    found = {"function": list(options.functions), "job": list(options.jobs)}
-    for kind, files in found.items():
+    """Sort `files` into `functions` and `jobs`. Raise StopError if a file is missing or has nothing to run."""
+    files_by_kind = {"function": list(options.functions), "job": list(options.jobs)}
+    for kind, files in files_by_kind.items():
         for file in files:
             parsed(file, kind)
     for file in options.files:
         for kind in kinds_of(file):
-            if file not in found[kind]:
-                found[kind].append(file)
-    return replace(options, files=(), functions=tuple(found["function"]), jobs=tuple(found["job"]))
+            if file not in files_by_kind[kind]:
+                files_by_kind[kind].append(file)
+    return replace(options, files=(), functions=tuple(files_by_kind["function"]), jobs=tuple(files_by_kind["job"]))
 
 
 def worker_names(jobs: tuple[Path, ...]) -> list[str]:
-    """A status file's name for the worker of each job file, different for each."""
+    """Return a unique service name for the worker of each job file."""
     names: list[str] = []
     for file in jobs:
         base = name = f"worker-{re.sub(r'[^A-Za-z0-9_.-]+', '-', file.stem)}"

@@ -140,9 +140,9 @@ class FunctionFile(WatchedFile):
 
     def is_loaded(self, version: Version) -> bool:
         functions = self._functions()
-        wanted = version_of(version[self.path] or b"").hex()
+        expected = version_of(version[self.path] or b"").hex()
         is_settled = all(function.get("state") not in ("new", "starting") for function in functions)
-        return is_settled and any(function.get("version") == wanted for function in functions)
+        return is_settled and any(function.get("version") == expected for function in functions)
 
     def _functions(self) -> Sequence[Mapping[str, Any]]:
         return as_mappings((self._supervisor.status(self.services[0]) or {}).get("functions"))

@@ -1,4 +1,4 @@
-"""What a cluster's facts mean: one document, and in plain words what is wrong and what to do about it."""
+"""Build the health report of a Kafka cluster: its nodes, quorum, topics and groups, and any problems."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 from edgewater import limits
 from edgewater.protocol.shard_tables import Table
 from edgewater.protocol.topics import LOG_BATCHES
+from edgewater.text.plurals import count_of
 from stream_jobs.bridge.shard_assignment import GROUP, decode_share, ranges
 from stream_jobs.kafka_client.cluster_health import Group, Node, PartitionState, Quorum
 
@@ -17,7 +18,7 @@ __all__ = ["document"]
 NAMED_MAX = 5
 VOTER_LATE_S = 5.0
 WORKERS = "edgewater-"
-"""How the groups of workers begin (`faust_app.group_of`)."""
+"""The prefix of the workers' consumer group names."""
 
 
 def document(
@@ -29,12 +30,12 @@ def document(
     table: Table | None,
     now_s: float,
 ) -> dict[str, Any]:
-    """JSON values. `problems` is empty while all is well."""
+    """Return the report as JSON-compatible values. `problems` is empty if the cluster is healthy."""
     topics = _topics(partitions)
     bridges = next((group for group in groups if group.name == GROUP), None)
     workers = [group for group in groups if group.name != GROUP]
     batches = [state.partition for state in partitions if state.topic == LOG_BATCHES]
-    found: dict[str, Any] = {
+    report: dict[str, Any] = {
         "nodes": [{"id": node.id, "address": node.address, "fenced": node.fenced} for node in nodes],
         "quorum": None if quorum is None else _quorum(quorum),
         "topics": topics,
@@ -42,12 +43,12 @@ def document(
         "bridges": None if bridges is None or bridges.state == "Dead" else _bridges(bridges),
         "workers": [_workers(group, batches) for group in workers],
     }
-    found["problems"] = [
+    report["problems"] = [
         *_quorum_problems(nodes, quorum, now_s),
         *_partition_problems(partitions),
-        *_group_problems(found, batches),
+        *_group_problems(report, batches),
     ]
-    return found
+    return report
 
 
 def _quorum(quorum: Quorum) -> dict[str, Any]:
@@ -69,10 +70,10 @@ def _quorum(quorum: Quorum) -> dict[str, Any]:
 
 def _topics(partitions: Sequence[PartitionState]) -> list[dict[str, Any]]:
     names = list(dict.fromkeys(state.topic for state in partitions))
-    found = []
+    topics = []
     for name in names:
         states = [state for state in partitions if state.topic == name]
-        found.append(
+        topics.append(
             {
                 "topic": name,
                 "partitions": len(states),
@@ -93,7 +94,7 @@ def _topics(partitions: Sequence[PartitionState]) -> list[dict[str, Any]]:
                 ],
             }
         )
-    return found
+    return topics
 
 
 def _table(table: Table) -> dict[str, Any]:
@@ -131,67 +132,73 @@ def _workers(group: Group, batches: Iterable[int]) -> dict[str, Any]:
 
 
 def _named(items: Sequence[object]) -> str:
-    shown = ", ".join(str(item) for item in items[:NAMED_MAX])
-    return shown + (f" and {len(items) - NAMED_MAX} more" if len(items) > NAMED_MAX else "")
+    listed = ", ".join(str(item) for item in items[:NAMED_MAX])
+    return listed + (f" and {len(items) - NAMED_MAX} more" if len(items) > NAMED_MAX else "")
 
 
 def _quorum_problems(nodes: Sequence[Node], quorum: Quorum | None, now_s: float) -> list[str]:
     fenced = [node.id for node in nodes if node.fenced]
-    found = []
+    problems = []
     if fenced:
-        found.append(
-            f"node {_named(fenced)} is fenced: it does not run, or takes no part yet; start it, or see its log"
-        )
+        problems.append(f"node {_named(fenced)} is fenced: it is down or has not joined yet; start it, or see its log")
     if quorum is None:
-        return found
+        return problems
     if quorum.leader < 0:
-        found.append("the quorum has no leader: start nodes until a majority of voters runs")
+        problems.append("the quorum has no leader: start nodes until a majority of voters runs")
     late = [
         voter.id
         for voter in quorum.voters
         if voter.id != quorum.leader and (voter.fetched_at_s is None or now_s - voter.fetched_at_s > VOTER_LATE_S)
     ]
     if late:
-        left = len(quorum.voters) - len(late)
+        following = len(quorum.voters) - len(late)
         majority = len(quorum.voters) // 2 + 1
-        found.append(
-            f"voter {_named(late)} of the quorum does not follow: {left} of {len(quorum.voters)} do, {majority} are "
-            "needed; start that node again"
+        problems.append(
+            f"voter {_named(late)} of the quorum does not follow: {following} of {len(quorum.voters)} do, "
+            f"{majority} are needed; start that node again"
         )
-    return found
+    return problems
 
 
 def _partition_problems(partitions: Sequence[PartitionState]) -> list[str]:
-    def names(states: Sequence[PartitionState]) -> str:
+    def format_names(states: Sequence[PartitionState]) -> str:
         return _named([f"{state.topic}/{state.partition}" for state in states])
 
     offline = [state for state in partitions if state.leader < 0]
     unwritable = [s for s in partitions if s.leader >= 0 and len(s.in_sync) < s.in_sync_min]
-    behind = [s for s in partitions if s.leader >= 0 and s.in_sync_min <= len(s.in_sync) < len(s.replicas)]
-    found = []
+    under_replicated = [s for s in partitions if s.leader >= 0 and s.in_sync_min <= len(s.in_sync) < len(s.replicas)]
+    problems = []
     if offline:
-        found.append(f"{len(offline)} partitions have no leader ({names(offline)}): start the nodes that have them")
-    if unwritable:
-        found.append(
-            f"{len(unwritable)} partitions take no writes, with fewer replicas in sync than min.insync.replicas "
-            f"({names(unwritable)}): devices keep their rows; start the missing nodes"
+        problems.append(
+            f"{count_of(len(offline), 'partition has', 'partitions have')} no leader ({format_names(offline)}): "
+            "start the nodes that hold the replicas"
         )
-    if behind:
-        found.append(
-            f"{len(behind)} partitions are under-replicated ({names(behind)}): they work, and stand one loss less; "
+    if unwritable:
+        problems.append(
+            f"{count_of(len(unwritable), 'partition rejects', 'partitions reject')} writes, with fewer replicas in "
+            f"sync than min.insync.replicas ({format_names(unwritable)}): "
+            "devices keep their rows; start the missing nodes"
+        )
+    if under_replicated:
+        problems.append(
+            f"{count_of(len(under_replicated), 'partition is', 'partitions are')} under-replicated "
+            f"({format_names(under_replicated)}): writes work, but fewer node failures can be tolerated; "
             "start the missing nodes"
         )
-    return found
+    return problems
 
 
-def _group_problems(found: Mapping[str, Any], batches: Sequence[int]) -> list[str]:
+def _group_problems(report: Mapping[str, Any], batches: Sequence[int]) -> list[str]:
     problems = []
-    bridges = found["bridges"]
+    bridges = report["bridges"]
     if bridges is not None and bridges["state"] == "Stable" and bridges["unserved"]:
-        problems.append(f"{bridges['unserved']} shards have no bridge: start a bridge with a weight above 0")
+        problems.append(
+            f"{count_of(bridges['unserved'], 'shard has', 'shards have')} no bridge: "
+            "start a bridge with a weight above 0"
+        )
     if bridges is not None and bridges["state"] == "Empty":
         problems.append("no bridge runs (or each has fixed shards): start one, `edgewater bridge run`")
-    for workers in found["workers"]:
+    for workers in report["workers"]:
         if workers["state"] == "Empty":
             problems.append(f"job {workers['job']} has no worker: start one, `edgewater worker run`")
         elif workers["state"] == "Stable" and workers["unowned"] and batches:

@@ -1,4 +1,4 @@
-"""A cluster's document as text for people: problems first, then the quorum, the topics, and who serves what."""
+"""Format the cluster report as text: problems first, then the quorum, topics, shards, bridges and workers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _RED, _BOLD = "31", "1"
 def lines(
     document: Mapping[str, Any], *, verbose: bool = False, colour: bool = False, width: int | None = None, now_s: float
 ) -> list[str]:
-    """The text; `now_s` is what ages are counted to."""
+    """Return the report as lines of text. Ages are relative to `now_s`."""
     view = _View(colour, width)
     view.head(document)
     view.quorum(document, now_s)
@@ -40,7 +40,7 @@ class _View:
         return f"\x1b[{colour}m{text}\x1b[0m" if self._colour else text
 
     def _table(self, title: str, names: Sequence[str], rows: Sequence[Sequence[object]], right: str) -> None:
-        """`right` has a letter a column: `l` or `r`."""
+        """Add a table. `right` has one letter for each column's alignment: `l` or `r`."""
         self.lines += ["", self._painted(title, _BOLD)]
         cells = [list(names), *([escaped(str(cell)) for cell in row] for row in rows)]
         text = table_lines(
@@ -54,8 +54,8 @@ class _View:
 
     def head(self, document: Mapping[str, Any]) -> None:
         nodes = document["nodes"]
-        words = f"{len(nodes)} node{'' if len(nodes) == 1 else 's'}: " + ", ".join(node["address"] for node in nodes)
-        self.lines.append(escaped(words) + ("" if document["problems"] else "   all is well"))
+        summary = f"{len(nodes)} node{'' if len(nodes) == 1 else 's'}: " + ", ".join(node["address"] for node in nodes)
+        self.lines.append(escaped(summary) + ("" if document["problems"] else "   all is well"))
         self.lines += [self._painted(f"problem: {escaped(text)}", _RED) for text in document["problems"]]
 
     def quorum(self, document: Mapping[str, Any], now_s: float) -> None:
@@ -83,7 +83,7 @@ class _View:
 
     def topics(self, topics: Sequence[Mapping[str, Any]]) -> None:
         if not topics:
-            self.lines += ["", "no topic of Edgewater's; the first bridge makes them"]
+            self.lines += ["", "no Edgewater topics yet; the first bridge creates them"]
             return
         rows = [
             (
@@ -138,15 +138,16 @@ class _View:
             return
         names = ("bridge", "host", "shards", *(("which",) if verbose else ()))
         rows = [
-            (one["bridge"], one["host"], one["shards"], *((one["shard_ranges"],) if verbose else ()))
-            for one in bridges["members"]
+            (member["bridge"], member["host"], member["shards"], *((member["shard_ranges"],) if verbose else ()))
+            for member in bridges["members"]
         ]
         self._table(f"bridges: {_state(bridges)}", names, rows, "llrl"[: len(names)])
 
     def workers(self, workers: Sequence[Mapping[str, Any]]) -> None:
         for group in workers:
             rows = [
-                (one["worker"], one["host"], " ".join(map(str, one["partitions"])) or "-") for one in group["members"]
+                (member["worker"], member["host"], " ".join(map(str, member["partitions"])) or "-")
+                for member in group["members"]
             ]
             self._table(f"workers of {group['job']}: {_state(group)}", ("worker", "host", "partitions"), rows, "lll")
 

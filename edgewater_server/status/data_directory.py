@@ -1,10 +1,11 @@
-"""The directory of a stack: one stack at a time, its ports kept, nothing of an earlier start in the way.
+"""Manage a stack's data directory: lock it, choose and save its ports, and clean up after the previous run.
 
     DIR/up.lock  DIR/ports.json  DIR/log  DIR/lake  DIR/run  DIR/agent/<device>
 
-**Delivery**: the lock goes with the process, however it ends. Ports are replaced atomically, and kept because devices
-elsewhere know them; the directory is whole without them. **Bounds**: LEFTOVER_TIMEOUT_S for processes of a stack that
-was killed to end, as they do by themselves.
+Ports are saved because devices on other machines are configured with them. `ports.json` is replaced atomically, and the
+directory is usable without it. The lock is released however its process exits.
+
+Limits: the processes of a killed stack stop by themselves. A new run waits up to LEFTOVER_TIMEOUT_S for them.
 """
 
 from __future__ import annotations
@@ -45,13 +46,12 @@ LEFTOVER_TIMEOUT_S = 30.0
 _FRESH_S = 60.0
 _PORT_MAX = 65_535
 _PORTS = range(20_000, 32_000)
-"""Below those that the system gives to outgoing connections: one of those would be taken again before its server, or
-the next start, listens there."""
+"""Below the ephemeral range, where an outgoing connection could take a port before its server starts or restarts."""
 _TRIES = 50
 
 
 class DirectoryLock:
-    """Holds `directory` for this process, with its ports; StopError when another has it."""
+    """Locks `directory` for this process and stores its ports. Raises StopError if another process has the lock."""
 
     def __init__(self, directory: Path, *, for_restore: bool = False) -> None:
         if not for_restore:
@@ -66,36 +66,36 @@ class DirectoryLock:
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            holder = os.read(self._descriptor, 20).decode(errors="replace").strip()
+            owner_pid = os.read(self._descriptor, 20).decode(errors="replace").strip()
             os.close(self._descriptor)
             raise StopError(
-                f"the directory {directory} is in use by process {holder or '(unknown)'}, which runs a stack there; "
-                f"end it first (kill {holder or 'PID'}, or Ctrl-C where it runs), or choose another --dir; "
-                f"see how it is: edgewater status --dir {directory}"
+                f"the directory {directory} is in use by process {owner_pid or '(unknown)'}, which runs a stack there; "
+                f"stop it first (kill {owner_pid or 'PID'}, or Ctrl-C where it runs), or choose another --dir; "
+                f"to see its state, run: edgewater status --dir {directory}"
             ) from None
         os.truncate(self._descriptor, 0)
         os.write(self._descriptor, f"{os.getpid()}\n".encode())
 
     def close(self) -> None:
-        """Let go."""
+        """Release the lock."""
         os.close(self._descriptor)
 
     def ports(self) -> dict[str, int]:
-        """The ports of the last start, by what listens there; StopError when the file is not what we wrote."""
+        """Return the ports of the last run, keyed by service. Raise StopError if the file is invalid."""
         try:
-            found = json.loads(self._ports_path.read_bytes())
+            ports = json.loads(self._ports_path.read_bytes())
         except FileNotFoundError:
             return {}
         except (OSError, ValueError) as error:
-            raise StopError(f"{self._ports_path} cannot be read ({error}); remove it to choose ports anew") from None
-        if not isinstance(found, dict) or not all(
-            isinstance(port, int) and not isinstance(port, bool) and 0 < port <= _PORT_MAX for port in found.values()
+            raise StopError(f"{self._ports_path} cannot be read ({error}); remove it to choose new ports") from None
+        if not isinstance(ports, dict) or not all(
+            isinstance(port, int) and not isinstance(port, bool) and 0 < port <= _PORT_MAX for port in ports.values()
         ):
-            raise StopError(f"{self._ports_path} holds {quoted(found)}, not ports; remove it to choose them anew")
-        return found
+            raise StopError(f"{self._ports_path} holds {quoted(ports)}, not ports; remove it to choose new ports")
+        return ports
 
     def keep_ports(self, ports: dict[str, int]) -> None:
-        """Remember the ports for the next start."""
+        """Save the ports for the next run."""
         temporary = self._ports_path.with_suffix(".tmp")
         temporary.write_text(json.dumps(ports, indent=2) + "\n", "utf-8")
         os.replace(temporary, self._ports_path)
@@ -111,7 +111,7 @@ def check_not_restoring(directory: Path) -> None:
 
 
 def holder(directory: Path) -> int | None:
-    """The process that holds `directory`, or None."""
+    """Return the pid of the process that has locked `directory`, or None."""
     try:
         descriptor = os.open(directory / "up.lock", os.O_RDWR | os.O_CLOEXEC)
     except OSError:
@@ -127,41 +127,45 @@ def holder(directory: Path) -> int | None:
 
 
 def choose_port(
-    what: str, *, wanted: int | None, kept: int | None, usual: int, taken: Callable[[int], str]
+    service: str, *, wanted: int | None, kept: int | None, usual: int, taken: Callable[[int], str]
 ) -> int | None:
-    """The port for `what`: the one wanted (0: any), else the one kept, else the usual one; None: any free one.
+    """Return the port for `service`, or None for any free port.
 
-    `taken` says why a port cannot be had, with an empty text when it can. StopError when the one wanted, or the one
-    that devices know from before, cannot be had.
+    The order of preference is `wanted` (0 means any), then `kept` from the last run, then the default `usual`.
+    `taken(port)` returns why a port is unavailable, or "". Raise StopError if `wanted` or `kept` is unavailable,
+    because the user or the devices rely on it.
     """
     if wanted is not None:
-        if wanted and (why := taken(wanted)):
-            raise StopError(f"port {wanted} for {what} cannot be had: {why}; choose another --{what}-port (0: any)")
+        if wanted and (reason := taken(wanted)):
+            raise StopError(
+                f"port {wanted} for {service} is unavailable: {reason}; choose another --{service}-port (0: any)"
+            )
         return wanted or None
     if kept is not None:
-        if why := taken(kept):
+        if reason := taken(kept):
             raise StopError(
-                f"port {kept} for {what}, kept from the last start (ports.json) since others know it, cannot be had: "
-                f"{why}; end what listens there, or choose another --{what}-port (0: any)"
+                f"port {kept} for {service}, kept from the last start (ports.json) because clients use it, is "
+                f"unavailable: {reason}; stop the program that uses it, "
+                f"or choose another --{service}-port (0: any)"
             )
         return kept
     return None if taken(usual) else usual
 
 
 def port_taken(host: str, port: int) -> str:
-    """Why one cannot listen at `host`:`port`, as `in use by mosquitto, process 712`; empty when one can."""
+    """Return why `host`:`port` cannot be bound, such as `in use by mosquitto, process 712`, or "" if it can."""
     try:
         with socket.create_server((host, port), family=_family(host), backlog=1):
             return ""
     except OSError as error:
-        if error.errno == errno.EADDRINUSE and (found := port_holder(port)):
-            return f"in use by {found}"
-        # The library adds the address to the text, which our messages have already.
+        if error.errno == errno.EADDRINUSE and (owner := port_holder(port)):
+            return f"in use by {owner}"
+        # Remove the address that `create_server` appends, because the callers' messages already contain it.
         return (error.strerror or str(error)).partition(" (while")[0]
 
 
 def any_free_ports(host: str, count: int) -> int:
-    """The first of `count` ports in a row that nobody listens at now; the last tried when there are none."""
+    """Return the first of `count` consecutive free ports, or the last candidate if every attempt fails."""
     first = 0
     for _ in range(_TRIES):
         first = _PORTS[secrets.randbelow(len(_PORTS) - count)]
@@ -174,34 +178,34 @@ def _family(host: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 
-def forget_earlier(run_dir: Path, told: Callable[[str], None]) -> None:
-    """Wait until processes of an earlier start have ended, then remove their status files.
+def forget_earlier(run_dir: Path, report: Callable[[str], None]) -> None:
+    """Wait for the processes of the previous run to exit, then remove their status files.
 
-    They get SIGTERM when the process above them is killed. StopError when one stays.
+    They receive SIGTERM when their supervisor is killed. Raise StopError if one is still running after the timeout.
     """
     deadline_s = time.monotonic() + LEFTOVER_TIMEOUT_S
     for path in sorted(run_dir.glob("*.json")):
-        asked = False
-        while (found := _written(run_dir, path.stem)) is not None and is_alive(*found):
-            if found[1] < time.time() - _FRESH_S:
-                break  # its number is another process' by now
-            if not asked:
-                asked = True
-                told(f"waiting for {path.stem} (process {found[0]}) of an earlier start to end")
+        is_reported = False
+        while (process := _written(run_dir, path.stem)) is not None and is_alive(*process):
+            if process[1] < time.time() - _FRESH_S:
+                break  # The status is old, so the pid now belongs to another process.
+            if not is_reported:
+                is_reported = True
+                report(f"waiting for {path.stem} (process {process[0]}) of an earlier start to end")
             if time.monotonic() > deadline_s:
                 raise StopError(
-                    f"{path.stem} (process {found[0]}) of an earlier start in {run_dir.parent} still runs; "
-                    f"end it (kill {found[0]}) and try again"
+                    f"{path.stem} (process {process[0]}) of an earlier start in {run_dir.parent} still runs; "
+                    f"stop it (kill {process[0]}) and try again"
                 )
             time.sleep(0.1)
-        if not path.stem.endswith(DEVICES):  # which the next process goes on with
+        if not path.stem.endswith(DEVICES):  # Device lists are carried over to the next run.
             remove_status(path)
 
 
 def _written(run_dir: Path, name: str) -> tuple[int, float] | None:
-    """(pid, time) of a status file."""
+    """Return the pid and timestamp in a status file, or None if it is missing or invalid."""
     try:
-        found = read_status(run_dir, name) or {}
-        return int(found["pid"]), float(found["at"])
+        status = read_status(run_dir, name) or {}
+        return int(status["pid"]), float(status["at"])
     except (OSError, ValueError, KeyError, TypeError):
         return None

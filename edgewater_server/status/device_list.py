@@ -1,4 +1,4 @@
-"""All devices of a stack in one list: what bridges and mappings hear now, together with what the tables have."""
+"""List all devices of a stack, combining live presence from bridges and mappings with what the lake has stored."""
 
 from __future__ import annotations
 
@@ -15,52 +15,62 @@ __all__ = ["device_list"]
 
 
 def device_list(directory: Path, shown: int | None = None) -> tuple[list[dict[str, Any]], datetime | None]:
-    """Each device with `seen_at` (Unix seconds), `rows`, `readings` and `trouble`: silent ones first, then those with a
-    trouble, the others as they were seen last; and from when on rows were counted, None: all. StopError: no stack.
-    What the `register` says comes with the first `shown`, or with all."""
+    """Return the devices, and the time from which their rows were counted (None if all rows were).
+
+    Each device has `seen_at` (Unix seconds), `rows`, `readings`, `silent` and `trouble`. Silent devices come first,
+    then those with a problem, then the most recently seen. Registry values are added as `register` to the first `shown`
+    devices, or to all if `shown` is None.
+
+    Raise StopError if `directory` holds no stack.
+    """
     import lake
     from lake.devices.last_seen import SeenDevice, seen_devices
     from lake.devices.registry import ALL, known_devices, registered, registered_names
     from lake.lazy_imports.deferred_pandas import pandas_later
     from lake.stores.paths import IDENTITY
 
-    now = look(directory, dict)
-    heard = {one["device"]: one for one in observe(now, None)["devices"]["devices"]}
-    place = lake_of(directory, now)
-    landed: dict[str, SeenDevice] = {}
-    names, since, snapshot = set[str](), None, None
-    if "://" in place or (Path(place) / IDENTITY).exists():
+    observation = look(directory, dict)
+    live_devices = {entry["device"]: entry for entry in observe(observation, None)["devices"]["devices"]}
+    lake_location = lake_of(directory, observation)
+    stored_devices: dict[str, SeenDevice] = {}
+    names: set[str] = set()
+    since = None
+    snapshot = None
+    if "://" in lake_location or (Path(lake_location) / IDENTITY).exists():
         pandas_later()
-        snapshot = lake.open(place).snapshot()
-        (landed, since), names = seen_devices(snapshot), registered_names(snapshot)
-    found = list[dict[str, Any]]()
-    for name in sorted([*landed, *names.union(heard).difference(landed)]):
+        snapshot = lake.open(lake_location).snapshot()
+        stored_devices, since = seen_devices(snapshot)
+        names = registered_names(snapshot)
+    devices = list[dict[str, Any]]()
+    for name in sorted([*stored_devices, *names.union(live_devices).difference(stored_devices)]):
         if name in ("", ALL):
             continue
-        live, stored = heard.get(name), landed.get(name)
-        last = None if stored is None else stored.last_at
-        found.append(
+        live, stored = live_devices.get(name), stored_devices.get(name)
+        last_stored_at = None if stored is None else stored.last_at
+        devices.append(
             {
                 "device": name,
-                "seen_at": last if live is None or live["seen_at"] is None else live["seen_at"],
+                "seen_at": last_stored_at if live is None or live["seen_at"] is None else live["seen_at"],
                 "rows": max(0 if live is None else live["rows"], 0 if stored is None else stored.rows),
                 "readings": [] if stored is None else stored.readings,
                 "silent": live is not None and live["silent"],
                 "trouble": "" if live is None else _trouble(live),
             }
         )
-    found.sort(key=lambda one: (not one["silent"], not one["trouble"], -(one["seen_at"] or 0)))
+    devices.sort(key=lambda entry: (not entry["silent"], not entry["trouble"], -(entry["seen_at"] or 0)))
     if snapshot is not None:
-        known = known_devices(registered(snapshot, None if shown is None else [one["device"] for one in found[:shown]]))
-        for one in found[:shown]:
-            if values := known(one["device"]):
-                one["register"] = values
-    return found, since
+        get_registry_values = known_devices(
+            registered(snapshot, None if shown is None else [entry["device"] for entry in devices[:shown]])
+        )
+        for entry in devices[:shown]:
+            if values := get_registry_values(entry["device"]):
+                entry["register"] = values
+    return devices, since
 
 
-def _trouble(one: dict[str, Any]) -> str:
-    if one["silent"]:
-        return "silent" + (f": usually heard every {age(one['usual_s'])}" if one["usual_s"] else "")
-    if one["problem"] and not one["ended"]:
-        return str(one["problem"])
-    return f"{one['rows_dropped']:,} rows dropped" if one["rows_dropped"] else ""
+def _trouble(device: dict[str, Any]) -> str:
+    if device["silent"]:
+        return "silent" + (f": usually seen every {age(device['usual_s'])}" if device["usual_s"] else "")
+    if device["problem"] and not device["ended"]:
+        return str(device["problem"])
+    return f"{device['rows_dropped']:,} rows dropped" if device["rows_dropped"] else ""

@@ -1,4 +1,4 @@
-"""When each device was last heard of and what waits on it, by the bridges and by agents on this machine."""
+"""Collect each device's last-seen time and backlog from the status files of bridges and local agents."""
 
 from __future__ import annotations
 
@@ -13,71 +13,72 @@ from .service_health import agent_problem
 __all__ = ["device_figures", "with_all_devices"]
 
 
-def device_figures(now: Observed) -> dict[str, Any]:
-    """What the bridges know of devices, and of those whose agents run here what they say themselves."""
-    shown: dict[str, dict[str, Any]] = {}
+def device_figures(observation: Observed) -> dict[str, Any]:
+    """Return the report's `devices` section: what the bridges know, updated with the status of local agents."""
+    devices: dict[str, dict[str, Any]] = {}
     counts = dict.fromkeys(("known", "silent", "with_backlog", "with_problem", "backlog_batches", "backlog_bytes"), 0)
-    for name, file in now.files.items():
+    for name, file in observation.files.items():
         if name.endswith(DEVICES):
             for key in counts:
                 counts[key] += as_whole(file.get(key))
-            for one in as_mappings(file.get("devices")):
-                device = _device(one, name.removesuffix(DEVICES))
-                other = shown.get(device["device"])
+            for entry in as_mappings(file.get("devices")):
+                device = _device(entry, name.removesuffix(DEVICES))
+                other = devices.get(device["device"])
                 if other is None or (other["seen_at"] or 0.0) < (device["seen_at"] or 0.0):
-                    shown[device["device"]] = device
-    for name, file in now.files.items():
-        if "spool_batches" in file and now.alive.get(name):
-            _add_agent(shown, name, file)
-    counts["known"] = max(counts["known"], len(shown))
-    return {**counts, "devices": list(shown.values())}
+                    devices[device["device"]] = device
+    for name, file in observation.files.items():
+        if "spool_batches" in file and observation.alive.get(name):
+            _add_agent(devices, name, file)
+    counts["known"] = max(counts["known"], len(devices))
+    return {**counts, "devices": list(devices.values())}
 
 
-def with_all_devices(now: Observed, figures: dict[str, Any]) -> dict[str, Any]:
-    """`figures` with every device that is heard, as its part has it, and `at`: the time of the oldest list."""
+def with_all_devices(observation: Observed, stats: dict[str, Any]) -> dict[str, Any]:
+    """Return `stats` with the services' complete device lists. `at` is the time of the oldest of these lists."""
     from stream_jobs.presence.files import ALL_BYTES_MAX, ALL_DEVICES
 
-    folder = Path(now.directory, "run", ALL_DEVICES)
+    folder = Path(observation.directory, "run", ALL_DEVICES)
     folder.mkdir(exist_ok=True)
-    heard: list[File] = []
-    at_s, missing = now.at_s, 0
-    for name, file in now.files.items():
-        if not name.endswith(DEVICES) or not now.alive.get(name):
+    entries: list[File] = []
+    at_s = observation.at_s
+    missing = 0
+    for name, file in observation.files.items():
+        if not name.endswith(DEVICES) or not observation.alive.get(name):
             continue
         listed: File = file
         if as_whole(file.get("known")) > len(file["devices"]):
-            every = read_status(folder, name, ALL_BYTES_MAX) or {}
-            listed = every if every.get("pid") == file["pid"] else file
+            full_list = read_status(folder, name, ALL_BYTES_MAX) or {}
+            listed = full_list if full_list.get("pid") == file["pid"] else file
             missing += listed is file
-        heard += [*listed["devices"], *file["devices"]]
+        entries += [*listed["devices"], *file["devices"]]
         at_s = min(at_s, listed["at"])
-    usual = {"ended": False, "silent": False, "regular": False, "usual_s": 0}
-    newest = {one["device"]: {**usual, **one} for one in sorted(heard, key=lambda one: one["seen_at"])}
-    return {**figures, "at": at_s, "known": len(newest) + missing, "devices": [*newest.values()]}
+    defaults = {"ended": False, "silent": False, "regular": False, "usual_s": 0}
+    newest = {entry["device"]: {**defaults, **entry} for entry in sorted(entries, key=lambda entry: entry["seen_at"])}
+    return {**stats, "at": at_s, "known": len(newest) + missing, "devices": [*newest.values()]}
 
 
-def _device(one: File, part: str) -> dict[str, Any]:
-    reported = "reported_at" in one
+def _device(entry: File, service: str) -> dict[str, Any]:
+    reported = "reported_at" in entry
     return {
-        "device": as_text(one.get("device")),
-        "part": part,
-        "seen_at": as_number(one.get("seen_at")),
-        "rows": as_whole(one.get("rows")),
-        "reported_at": as_number(one.get("reported_at")),
-        "backlog_batches": as_whole(one.get("backlog_batches")) if reported else None,
-        "backlog_bytes": as_whole(one.get("backlog_bytes")) if reported else None,
-        "rows_dropped": as_whole(one.get("rows_dropped")) if reported else None,
-        "problem": as_text(one.get("problem")),
-        "ended": one.get("ended") is True,
-        "silent": one.get("silent") is True,
-        "usual_s": as_number(one.get("usual_s")),
+        "device": as_text(entry.get("device")),
+        "part": service,
+        "seen_at": as_number(entry.get("seen_at")),
+        "rows": as_whole(entry.get("rows")),
+        "reported_at": as_number(entry.get("reported_at")),
+        "backlog_batches": as_whole(entry.get("backlog_batches")) if reported else None,
+        "backlog_bytes": as_whole(entry.get("backlog_bytes")) if reported else None,
+        "rows_dropped": as_whole(entry.get("rows_dropped")) if reported else None,
+        "problem": as_text(entry.get("problem")),
+        "ended": entry.get("ended") is True,
+        "silent": entry.get("silent") is True,
+        "usual_s": as_number(entry.get("usual_s")),
     }
 
 
-def _add_agent(shown: dict[str, dict[str, Any]], part: str, file: File) -> None:
-    """An agent on this machine says of itself what a report would, and newer."""
+def _add_agent(devices: dict[str, dict[str, Any]], service: str, file: File) -> None:
+    """Update a device from its local agent's status file, which is more recent than its last report to a bridge."""
     name = as_text(file.get("device"))
-    device = shown.setdefault(name, _device({"device": name}, part))
+    device = devices.setdefault(name, _device({"device": name}, service))
     device |= {
         "reported_at": as_number(file.get("at")),
         "backlog_batches": as_whole(file.get("spool_batches")),

@@ -1,7 +1,7 @@
-"""What does not work in a stack whose processes run, by its status document: one pure function for all who tell it.
+"""Find the problems of a stack whose processes are running, from its status report.
 
-`edgewater status` and `edgewater doctor` list it, `edgewater up` says it when it comes and when it is over.
-**Bounds**: NAMED_MAX devices by name, the others as a count.
+`edgewater status` and `edgewater doctor` list the problems, and `edgewater up` prints them as they appear and clear. At
+most NAMED_MAX devices are named; the rest are counted.
 """
 
 from __future__ import annotations
@@ -16,34 +16,34 @@ __all__ = ["Trouble", "troubles_of"]
 
 NAMED_MAX = 5
 DROPS_S = 60.0
-"""A broker drops messages while the last one is no older."""
+"""A broker is reported as dropping messages for this long after its last drop."""
 
 
 @dataclass(frozen=True, slots=True)
 class Trouble:
-    """`subject` `text`, as in: function boiler fails: ZeroDivisionError (boiler.py:7)."""
+    """A problem, printed as `subject` and `text`: "function boiler fails: ZeroDivisionError (boiler.py:7)"."""
 
     part: str
-    """The process that says so."""
+    """The service that reported the problem."""
     subject: str
     text: str
     count: str = ""
-    """How often, where it is counted."""
+    """How often it has happened, as text, if that is counted."""
     kind: str = ""
-    """What makes it another trouble of the same subject, as another version of the code."""
+    """Distinguishes problems with the same subject, for example by the version of the failing code."""
     at_once: bool = False
-    """No passing state: worth a word the first time it is seen."""
+    """Whether to print the problem immediately, because it is not transient."""
     device: str = ""
-    """Whose trouble it is, where it is one device's."""
+    """The affected device, if there is exactly one."""
     mild: bool = False
-    """All but some devices are well."""
+    """Whether the problem affects only individual devices."""
 
     def __str__(self) -> str:
         return f"{self.subject} {self.text}" + (f" ({self.count})" if self.count else "")
 
 
 def troubles_of(document: Mapping[str, Any]) -> list[Trouble]:
-    """Those of parts that work only partly, functions, jobs, brokers and devices, in this order."""
+    """Return the problems of services, functions, jobs, MQTT brokers and devices, in this order."""
     return [
         *_parts(document),
         *_functions(document),
@@ -55,9 +55,9 @@ def troubles_of(document: Mapping[str, Any]) -> list[Trouble]:
 
 def _parts(document: Mapping[str, Any]) -> Iterator[Trouble]:
     brokers = {bridge["name"]: bridge["brokers"] for bridge in document["bridges"]}
-    for one in document["processes"]:
-        name, detail = one["name"], one["detail"]
-        if one["state"] not in ("running", "waiting"):
+    for process in document["processes"]:
+        name, detail = process["name"], process["detail"]
+        if process["state"] not in ("running", "waiting"):
             continue
         if detail:
             yield Trouble(name, name, f"does not work: {detail}")
@@ -68,52 +68,65 @@ def _parts(document: Mapping[str, Any]) -> Iterator[Trouble]:
 
 
 def _functions(document: Mapping[str, Any]) -> Iterator[Trouble]:
-    for one in document["functions"]:
-        if one["last_error"]:
-            count = f"{one['failed']:,} of {one['calls']:,} calls failed" if one["failed"] else ""
-            text = f"fails: {one['last_error']}"
+    for function in document["functions"]:
+        if function["last_error"]:
+            count = f"{function['failed']:,} of {function['calls']:,} calls failed" if function["failed"] else ""
+            text = f"fails: {function['last_error']}"
             yield Trouble(
-                one["part"], f"function {one['name']}", text, count, one["version"], at_once=True, device=one["device"]
+                function["part"],
+                f"function {function['name']}",
+                text,
+                count,
+                function["version"],
+                at_once=True,
+                device=function["device"],
             )
 
 
 def _jobs(document: Mapping[str, Any]) -> Iterator[Trouble]:
     for worker in document["workers"]:
-        for one in worker["failing"]:
+        for failure in worker["failing"]:
             yield Trouble(
                 worker["name"],
-                f"step {one['step']} of job {worker['job']}",
-                f"fails: {one['last_error']}",
-                f"{one['batches']:,} batch{'es' * (one['batches'] != 1)} in dead_letters" if one["batches"] else "",
+                f"step {failure['step']} of job {worker['job']}",
+                f"fails: {failure['last_error']}",
+                f"{failure['batches']:,} batch{'es' * (failure['batches'] != 1)} in dead_letters"
+                if failure["batches"]
+                else "",
                 at_once=True,
             )
 
 
 def _brokers(document: Mapping[str, Any]) -> Iterator[Trouble]:
-    for one in document["brokers"]:
-        if one["last_drop_at"] is not None and document["at"] - one["last_drop_at"] < DROPS_S:
-            yield Trouble(one["name"], one["name"], f"drops messages: {one['last_drop']}", f"{one['dropped']:,} times")
+    for broker in document["brokers"]:
+        if broker["last_drop_at"] is not None and document["at"] - broker["last_drop_at"] < DROPS_S:
+            yield Trouble(
+                broker["name"],
+                broker["name"],
+                f"drops messages: {broker['last_drop']}",
+                f"{broker['dropped']:,} time{'s' * (broker['dropped'] != 1)}",
+            )
 
 
 def _devices(document: Mapping[str, Any]) -> Iterator[Trouble]:
     devices = document["devices"]
-    here = {one["device"] for one in document["functions"]}
-    found = []
-    for one in devices["devices"]:
-        subject = f"device {one['device']}"
-        if one["silent"] and one["seen_at"] is not None:
-            text = f"is silent: it was heard {age(document['at'] - one['seen_at'])} ago"
-            text += f", and usually every {age(one['usual_s'])}" if one["usual_s"] else ""
-            found.append(Trouble(one["part"], subject, text, kind="silent", device=one["device"], mild=True))
-        elif one["problem"] and not one["ended"] and one["device"] not in here:
-            text = f"has a problem: {one['problem']}"
-            found.append(Trouble(one["part"], subject, text, device=one["device"], mild=True))
-    yield from found[:NAMED_MAX]
-    more = max(len(found), devices["silent"]) - NAMED_MAX
-    if found and more > 0:
+    local_devices = {function["device"] for function in document["functions"]}
+    problems = []
+    for device in devices["devices"]:
+        subject = f"device {device['device']}"
+        if device["silent"] and device["seen_at"] is not None:
+            text = f"is silent: it was last seen {age(document['at'] - device['seen_at'])} ago"
+            text += f", and usually sends every {age(device['usual_s'])}" if device["usual_s"] else ""
+            problems.append(Trouble(device["part"], subject, text, kind="silent", device=device["device"], mild=True))
+        elif device["problem"] and not device["ended"] and device["device"] not in local_devices:
+            text = f"has a problem: {device['problem']}"
+            problems.append(Trouble(device["part"], subject, text, device=device["device"], mild=True))
+    yield from problems[:NAMED_MAX]
+    unnamed = max(len(problems), devices["silent"]) - NAMED_MAX
+    if problems and unnamed > 0:
         yield Trouble(
-            found[0].part,
-            f"{more:,} more device{'s' * (more != 1)}",
-            "are silent or have a problem: edgewater devices",
+            problems[0].part,
+            f"{unnamed:,} more device{'s' * (unnamed != 1)}",
+            f"{'is silent or has' if unnamed == 1 else 'are silent or have'} a problem: edgewater devices",
             mild=True,
         )

@@ -1,4 +1,4 @@
-"""The status files of a stack's parts as they were read; of each value only what has its type and can be shown."""
+"""The raw contents of the status files, and converters that replace values of the wrong type with safe defaults."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 __all__ = ["DEVICES", "File", "Observed", "as_mappings", "as_number", "as_text", "as_texts", "as_whole"]
 
 DEVICES = "-devices"
-"""How the names of status files end that list devices."""
+"""The name suffix of the status files that list devices."""
 _NUMBER_MAX = 1e18
 
 File = Mapping[str, Any]
@@ -17,7 +17,7 @@ File = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """One look: status files by name, and by the same name whether the process lives and its memory."""
+    """A stack at one point in time. `files`, `alive` and `memory_bytes` are keyed by the name of the status file."""
 
     directory: str
     at_s: float
@@ -26,32 +26,32 @@ class Observed:
     memory_bytes: Mapping[str, int | None]
     lake: Mapping[str, Any]
     free_bytes: int | None = None
-    """Room for status files on their disk."""
+    """The free space on the disk that holds the status files."""
 
 
 def as_number(value: object) -> float | None:
-    """A number that can be shown, or None: JSON as Python reads it knows NaN, infinities and thousands of digits."""
+    """Return `value` if it is a displayable number, else None. Parsed JSON can hold NaN, infinity and huge ints."""
     if isinstance(value, bool) or not isinstance(value, int | float) or not abs(value) < _NUMBER_MAX:
         return None
     return value
 
 
 def as_whole(value: object) -> int:
-    """A whole number, 0 for what is none."""
-    found = as_number(value)
-    return 0 if found is None else int(found)
+    """Return `value` as an integer, or 0 if it is not a number."""
+    number = as_number(value)
+    return 0 if number is None else int(number)
 
 
 def as_text(value: object) -> str:
-    """A text, empty for what is none."""
+    """Return `value` if it is a string, otherwise ""."""
     return value if isinstance(value, str) else ""
 
 
 def as_texts(value: object) -> list[str]:
-    """The texts of a list."""
-    return [one for one in value if isinstance(one, str)] if isinstance(value, list) else []
+    """Return the strings in `value`, or [] if it is not a list."""
+    return [item for item in value if isinstance(item, str)] if isinstance(value, list) else []
 
 
 def as_mappings(value: object) -> list[File]:
-    """The JSON objects of a list."""
-    return [one for one in value if isinstance(one, dict)] if isinstance(value, list) else []
+    """Return the JSON objects in `value`, or [] if it is not a list."""
+    return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []

@@ -1,6 +1,6 @@
-"""Reads how a stack is: the status files of its parts, what the system says of their processes, and its lake.
+"""Read the current state of a stack: its status files, the state of their processes, and its lake.
 
-Status files larger than STATUS_BYTES_MAX are not read.
+Status files larger than STATUS_BYTES_MAX are ignored.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ _FILES_MAX = 1000
 
 
 def _read(path: Path) -> dict[str, Any] | None:
-    """A status file, or None when it is none (any more)."""
+    """Return the contents of a status file, or None if it is missing or invalid."""
     try:
         with path.open("rb") as file:
-            found = json.loads(file.read(STATUS_BYTES_MAX + 1))
+            status = json.loads(file.read(STATUS_BYTES_MAX + 1))
     except (OSError, ValueError, RecursionError):
         return None
-    return found if isinstance(found, dict) else None
+    return status if isinstance(status, dict) else None
 
 
 def _time(file: dict[str, Any]) -> float:
@@ -42,21 +42,24 @@ def _time(file: dict[str, Any]) -> float:
 
 
 def read_parts(directory: Path) -> tuple[dict[str, dict[str, Any]], dict[str, bool]]:
-    """The status files of a stack, or of a folder that has them itself, by name; and whether each process lives."""
+    """Return the status files and whether each one's process is alive, both keyed by service name.
+
+    `directory` is a stack's data directory, or a folder that contains status files itself.
+    """
     run_dir = directory / "run" if (directory / "run").is_dir() else directory
     files = {
-        path.stem: found for path in sorted(run_dir.glob("*.json"))[:_FILES_MAX] if (found := _read(path)) is not None
+        path.stem: status for path in sorted(run_dir.glob("*.json"))[:_FILES_MAX] if (status := _read(path)) is not None
     }
     pids = {name: file["pid"] for name, file in files.items() if type(file.get("pid")) is int and file["pid"] > 0}
     return files, {name: is_alive(pid, _time(files[name])) for name, pid in pids.items()}
 
 
-def look(directory: Path, lake: Callable[[], dict[str, Any]]) -> Observed:
-    """What the parts in `directory` say now; StopError when there is no stack in it."""
+def look(directory: Path, read_lake_stats: Callable[[], dict[str, Any]]) -> Observed:
+    """Read the current state of the stack in `directory`. Raise StopError if there is no stack."""
     run_dir = directory / "run"
     if not run_dir.is_dir():
-        why = "does not exist" if not directory.exists() else "holds no stack (it has no run/)"
-        raise StopError(f"the directory {directory} {why}; start one: edgewater up --dir {directory}")
+        reason = "does not exist" if not directory.exists() else "holds no stack (it has no run/)"
+        raise StopError(f"the directory {directory} {reason}; start one: edgewater up --dir {directory}")
     files, alive = read_parts(directory)
     pids = {name: file["pid"] for name, file in files.items() if name in alive}
     return Observed(
@@ -64,20 +67,28 @@ def look(directory: Path, lake: Callable[[], dict[str, Any]]) -> Observed:
         time.time(),
         files,
         alive,
-        {name: memory_bytes(pids[name]) if lives else None for name, lives in alive.items()},
-        lake(),
+        {name: memory_bytes(pids[name]) if is_running else None for name, is_running in alive.items()},
+        read_lake_stats(),
         _free_bytes(run_dir),
     )
 
 
-def lake_of(directory: Path, now: Observed) -> str:
-    """Where the stack has its lake: as it says while it runs, since the settings may have it elsewhere."""
-    said, own = now.files.get("up", {}).get("lake"), directory / "lake"
-    return str(own) if not isinstance(said, str) or (own.exists() and not now.alive.get("up")) else said
+def lake_of(directory: Path, observation: Observed) -> str:
+    """Return the lake's path or URL, which the settings may put outside `directory`.
+
+    Use the location that `up` reported, unless `up` is not running and `directory/lake` exists.
+    """
+    reported = observation.files.get("up", {}).get("lake")
+    default = directory / "lake"
+    return (
+        str(default)
+        if not isinstance(reported, str) or (default.exists() and not observation.alive.get("up"))
+        else reported
+    )
 
 
 def opened_lake(directory: Path, *, create: bool = False) -> Commits:
-    """That of the stack in `directory`, or the one that it is. StopError: there is none."""
+    """Open the lake of the stack in `directory`, or `directory` itself as a lake. Raise StopError if there is none."""
     from lake.commits import open_commits
     from lake.lazy_imports.deferred_pandas import pandas_later
 
@@ -87,32 +98,33 @@ def opened_lake(directory: Path, *, create: bool = False) -> Commits:
 
 
 def _free_bytes(folder: Path) -> int:
-    """What may still be written there; 0 where there is no room for another file's name either."""
+    """Return the free bytes on the folder's disk, or 0 if it has no free inodes."""
     disk = os.statvfs(folder)
     return disk.f_bavail * disk.f_frsize if disk.f_favail or not disk.f_files else 0
 
 
 class LakeFigures:
-    """The lake's last transaction and dead letters; opened once."""
+    """A callable that returns the lake's last transaction and dead letter count. It opens the lake only once."""
 
     def __init__(self, directory: Path | str) -> None:
         self._directory = directory
         self._open: Any = None
 
     def __call__(self) -> dict[str, Any]:
-        found: dict[str, Any] = {"directory": str(self._directory)}
+        stats: dict[str, Any] = {"directory": str(self._directory)}
         try:
             from lake.commits import open_commits
 
             self._open = self._open or open_commits(self._directory)
             snapshot = self._open.snapshot()
-            decided = [
+            commit_records = [
                 record for record, void in self._open.records() if void is None and hasattr(record.body, "links")
             ]
             at = next(
-                (record.at_us / 1e6 for record in reversed(decided) if record.number <= snapshot.transaction), None
+                (record.at_us / 1e6 for record in reversed(commit_records) if record.number <= snapshot.transaction),
+                None,
             )
-            letters = snapshot.rows("dead_letters") if "dead_letters" in snapshot.tables else 0
-            return found | {"transaction": snapshot.transaction, "transaction_at": at, "dead_letters": letters}
+            dead_letters = snapshot.rows("dead_letters") if "dead_letters" in snapshot.tables else 0
+            return stats | {"transaction": snapshot.transaction, "transaction_at": at, "dead_letters": dead_letters}
         except (EdgewaterError, ModuleNotFoundError, OSError) as error:
-            return found | {"error": str(error)}
+            return stats | {"error": str(error)}

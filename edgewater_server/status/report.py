@@ -1,12 +1,10 @@
-"""What `edgewater status` prints as JSON: how a stack is, as one document made of the status files of its parts.
+"""Build the status report that `edgewater status --json` prints, from the services' status files.
 
     {"directory", "at", "ok", "problems", "stack", "processes", "brokers", "bridges", "workers", "functions", "lake",
      "alarms", "alarms_open", "devices", "warnings"}
 
-`observe` takes what the parts wrote (twice, for rates) and what the system says of their processes; nothing here reads
-a file or a clock. Times are Unix seconds, rates per second, sizes bytes; what nobody says is null.
-
-The parts' own figures are hints; the lake and the log are what counts.
+This module reads no files and no clock. Times are Unix seconds, rates are per second, sizes are bytes, and unknown
+values are null. The services' own counters are only indicative; the lake and the log are authoritative.
 """
 
 from __future__ import annotations
@@ -28,20 +26,20 @@ ALARMS_MAX = 50
 
 
 def observe(now: Observed, before: Observed | None) -> dict[str, Any]:
-    """The document of a stack as it is `now`; rates are since `before`."""
+    """Return the report for the observation `now`. Rates are computed against `before`."""
     stack = now.files.get("up")
     running = stack is not None and now.alive.get("up", False) and stack.get("state") != "stopped"
     services = as_mappings(stack.get("services")) if stack is not None and running else []
     names = [name for name in now.files if name != "up" and not name.endswith(DEVICES)]
     expected = [as_text(service.get("name")) for service in services]
     ordered = [*expected, *sorted(set(names) - set(expected))]
-    known = {as_text(service.get("name")): service for service in services}
-    processes = [process_entry(name, now, known.get(name)) for name in ordered if name]
+    services_by_name = {as_text(service.get("name")): service for service in services}
+    processes = [process_entry(name, now, services_by_name.get(name)) for name in ordered if name]
     if stack is not None:
         processes.insert(0, process_entry("up", now, None))
         if not running:
-            # The broker and the log do not say that they end.
-            processes = [one | {"state": "stopped"} if one["state"] == "down" else one for one in processes]
+            # The broker and the log do not write a "stopped" status when they exit.
+            processes = [entry | {"state": "stopped"} if entry["state"] == "down" else entry for entry in processes]
     problems = problems_of(now, processes, stack, expected, running=running)
     document = {
         "directory": now.directory,
@@ -55,14 +53,17 @@ def observe(now: Observed, before: Observed | None) -> dict[str, Any]:
         "bridges": [bridge_figures(name, now, before) for name in ordered if "durable_rows" in now.files.get(name, {})],
         "workers": [worker_figures(name, now, before) for name in ordered if "rows_landed" in now.files.get(name, {})],
         "functions": [
-            one for name in ordered if now.alive.get(name) for one in function_figures(name, now.files.get(name, {}))
+            entry
+            for name in ordered
+            if now.alive.get(name)
+            for entry in function_figures(name, now.files.get(name, {}))
         ],
         "lake": dict(now.lake),
         "alarms": _alarms(names, now),
         "alarms_open": as_whole(now.files.get("alarms", {}).get("alarms_open")),
         "devices": device_figures(now),
     }
-    if any(one["alive"] for one in processes):
+    if any(entry["alive"] for entry in processes):
         problems += map(str, troubles_of(document))
     document["ok"] = not problems
     return document
@@ -81,12 +82,12 @@ def _stack(stack: File | None, *, running: bool) -> dict[str, Any] | None:
     }
 
 
-def _alarms(names: Iterable[str], now: Observed) -> list[dict[str, Any]]:
-    """The last alarms of all parts, oldest first; those without a time count as old as their process."""
-    found = []
+def _alarms(names: Iterable[str], observation: Observed) -> list[dict[str, Any]]:
+    """Return the latest alerts of all services, oldest first. An alert without a time sorts by its process's start."""
+    alerts = []
     for name in names:
-        file = now.files[name]
-        for alarm in alarms_of(name, file):
-            order = alarm.at_s if alarm.at_s is not None else as_number(file.get("started_at")) or 0.0
-            found.append((order, {"part": alarm.part, "at": alarm.at_s, "text": alarm.text}))
-    return [alarm for _, alarm in sorted(found, key=lambda entry: entry[0])[-ALARMS_MAX:]]
+        file = observation.files[name]
+        for alert in alarms_of(name, file):
+            order = alert.at_s if alert.at_s is not None else as_number(file.get("started_at")) or 0.0
+            alerts.append((order, {"part": alert.part, "at": alert.at_s, "text": alert.text}))
+    return [alert for _, alert in sorted(alerts, key=lambda entry: entry[0])[-ALARMS_MAX:]]

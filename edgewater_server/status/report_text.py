@@ -1,6 +1,6 @@
-"""The status document as text for people: aligned tables, problems first, and in red where colours are wanted.
+"""Format the status report as aligned tables, with problems first and optionally in colour.
 
-Everything that came from elsewhere - device names, problems, alarms - has its control characters escaped.
+Control characters are escaped in all external text, such as device names, problems and alerts.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def _clock(at_s: float, now_s: float) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """A text, and its colour in a terminal."""
+    """The text of a table cell and its ANSI colour code."""
 
     text: str
     colour: str = _PLAIN
@@ -42,7 +42,7 @@ class Cell:
 
 @dataclass
 class View:
-    """Renders one document; `width` is the terminal's (None: lines as long as they are)."""
+    """Renders a status report. `width` is the terminal's width, or None for no limit."""
 
     document: Mapping[str, Any]
     colour: bool = False
@@ -50,10 +50,10 @@ class View:
     _lines: list[str] = field(default_factory=list)
 
     def render(self) -> str:
-        """The whole text, without a line end at its end."""
+        """Return the text, without a trailing newline."""
         self._lines = []
         self._head()
-        if any(one["alive"] for one in self.document["processes"]):
+        if any(process["alive"] for process in self.document["processes"]):
             self._processes()
             self._flow()
             self._lake()
@@ -70,31 +70,32 @@ class View:
     def _head(self) -> None:
         document = self.document
         stack = document["stack"]
-        words, places = [escaped(document["directory"])], []
+        summary = [escaped(document["directory"])]
+        endpoints = []
         if stack is not None and stack["state"] != "stopped":
-            words.append(escaped(stack["state"]))
+            summary.append(escaped(stack["state"]))
             if stack["since"] is not None:
-                words[-1] += f" for {age(document['at'] - stack['since'])}"
-            places = [stack["mqtt_url"], *stack["http_urls"]]
-            places += [f"log {stack['bootstrap_servers']}"] if stack["bootstrap_servers"] else []
+                summary[-1] += f" for {age(document['at'] - stack['since'])}"
+            endpoints = [stack["mqtt_url"], *stack["http_urls"]]
+            endpoints += [f"log {stack['bootstrap_servers']}"] if stack["bootstrap_servers"] else []
         warnings = [warning["text"] for warning in document["warnings"]]
         if document["ok"]:
-            words.append(f"{len(warnings)} warning{'s' * (len(warnings) != 1)}" if warnings else "all is well")
-        self._lines.append("   ".join(words))
-        if any(places):
-            self._lines.append("   ".join(escaped(place) for place in places if place))
+            summary.append(f"{len(warnings)} warning{'s' * (len(warnings) != 1)}" if warnings else "all is well")
+        self._lines.append("   ".join(summary))
+        if any(endpoints):
+            self._lines.append("   ".join(escaped(endpoint) for endpoint in endpoints if endpoint))
         self._lines += [self._painted(f"problem: {escaped(text)}", _RED) for text in document["problems"]]
         self._lines += [self._painted(f"warning: {escaped(text)}", _YELLOW) for text in warnings]
 
     def _table(self, titles: Sequence[str], rows: Sequence[Sequence[str | Cell]], right: str) -> None:
-        """`right` names the columns that are aligned to the right, one letter a column: `l` or `r`."""
+        """Add a table. `right` has one letter for each column's alignment: `l` or `r`."""
         cells = [[Cell(title, _BOLD) for title in titles]]
-        cells += [[one if isinstance(one, Cell) else Cell(one) for one in row] for row in rows]
+        cells += [[value if isinstance(value, Cell) else Cell(value) for value in row] for row in rows]
         texts = [[cut(cell.text, CELL_CHARACTERS_MAX) for cell in row[:-1]] + [row[-1].text] for row in cells]
         if self.width is not None:
-            others = sum(max(map(width_of, column)) + 2 for column in list(zip(*texts, strict=True))[:-1])
+            other_columns_width = sum(max(map(width_of, column)) + 2 for column in list(zip(*texts, strict=True))[:-1])
             for row in texts:
-                row[-1] = cut(row[-1], max(self.width - others, 8))
+                row[-1] = cut(row[-1], max(self.width - other_columns_width, 8))
         painted = [
             [self._painted(text, cell.colour) if text else "" for text, cell in zip(*both, strict=True)]
             for both in zip(texts, cells, strict=True)
@@ -103,17 +104,17 @@ class View:
 
     def _processes(self) -> None:
         rows: list[list[str | Cell]] = []
-        for one in self.document["processes"]:
-            since = one["since"]
+        for process in self.document["processes"]:
+            since = process["since"]
             rows.append(
                 [
-                    escaped(one["name"]),
-                    Cell(escaped(one["state"]), _PLAIN if one["state"] in _WELL else _RED),
-                    _pid(one["pid"]),
-                    age(self.document["at"] - since) if since is not None and one["alive"] else "-",
-                    _count(one["restarts"]),
-                    size(one["memory_bytes"]),
-                    Cell(escaped(one["detail"]), _YELLOW),
+                    escaped(process["name"]),
+                    Cell(escaped(process["state"]), _PLAIN if process["state"] in _WELL else _RED),
+                    _pid(process["pid"]),
+                    age(self.document["at"] - since) if since is not None and process["alive"] else "-",
+                    _count(process["restarts"]),
+                    size(process["memory_bytes"]),
+                    Cell(escaped(process["detail"]), _YELLOW),
                 ]
             )
         if rows:
@@ -124,27 +125,27 @@ class View:
         if document["bridges"]:
             rows = [
                 [
-                    escaped(one["name"]),
-                    _rate(one["rows_per_s"]),
-                    _count(one["rows"]),
-                    size(one["in_flight_bytes"]),
-                    _count(one["duplicates"]),
-                    _count(one["dead_letters"]),
+                    escaped(service["name"]),
+                    _rate(service["rows_per_s"]),
+                    _count(service["rows"]),
+                    size(service["in_flight_bytes"]),
+                    _count(service["duplicates"]),
+                    _count(service["dead_letters"]),
                 ]
-                for one in document["bridges"]
+                for service in document["bridges"]
             ]
             self._table(["INTO THE LOG", "ROWS/S", "ROWS", "UNDER WAY", "DUPLICATES", "DEAD LETTERS"], rows, "lrrrrr")
         if document["workers"]:
             rows = [
                 [
-                    escaped(one["name"]),
-                    _rate(one["rows_per_s"]),
-                    _count(one["rows"]),
-                    _lag(one),
-                    _freshness(one),
-                    _count(one["dead_letters"]),
+                    escaped(service["name"]),
+                    _rate(service["rows_per_s"]),
+                    _count(service["rows"]),
+                    _lag(service),
+                    _freshness(service),
+                    _count(service["dead_letters"]),
                 ]
-                for one in document["workers"]
+                for service in document["workers"]
             ]
             self._table(
                 ["INTO THE LAKE", "ROWS/S", "ROWS", "LAG", "FRESHNESS P50/P99", "DEAD LETTERS"],
@@ -164,25 +165,25 @@ class View:
         else:
             at = lake.get("transaction_at")
             ago = "" if at is None else f", {age(self.document['at'] - at)} ago"
-            letters = lake.get("dead_letters") or 0
+            count = lake.get("dead_letters") or 0
             self._lines.append(
-                f"lake: transaction {lake['transaction']:,}{ago}; {letters:,} dead letter{'s' * (letters != 1)}"
+                f"lake: transaction {lake['transaction']:,}{ago}; {count:,} dead letter{'s' * (count != 1)}"
             )
 
     def _functions(self) -> None:
         functions = self.document["functions"]
         rows: list[list[str | Cell]] = [
             [
-                escaped(one["name"]),
-                Cell(escaped(one["state"]), _PLAIN if one["state"] in _WELL else _RED),
-                _count(one["calls"]),
-                Cell(_count(one["failed"]), _YELLOW if one["failed"] else _PLAIN),
-                _count(one["rows"]),
-                Cell(escaped(one["last_error"]), _YELLOW)
-                if one["last_error"]
-                else escaped(one["url"] or one["trigger"]),
+                escaped(function["name"]),
+                Cell(escaped(function["state"]), _PLAIN if function["state"] in _WELL else _RED),
+                _count(function["calls"]),
+                Cell(_count(function["failed"]), _YELLOW if function["failed"] else _PLAIN),
+                _count(function["rows"]),
+                Cell(escaped(function["last_error"]), _YELLOW)
+                if function["last_error"]
+                else escaped(function["url"] or function["trigger"]),
             ]
-            for one in functions[:FUNCTIONS_SHOWN]
+            for function in functions[:FUNCTIONS_SHOWN]
         ]
         if rows:
             self._table(["FUNCTION", "STATE", "CALLS", "FAILED", "ROWS", ""], rows, "llrrrl")
@@ -191,21 +192,21 @@ class View:
 
     def _devices(self) -> None:
         devices = self.document["devices"]
-        found = devices["devices"]
-        if not found:
+        entries = devices["devices"]
+        if not entries:
             return
         rows: list[list[str | Cell]] = []
-        for one in found[:DEVICES_SHOWN]:
-            seen = one["seen_at"]
-            backlog = one["backlog_batches"]
+        for device in entries[:DEVICES_SHOWN]:
+            seen = device["seen_at"]
+            backlog = device["backlog_batches"]
             rows.append(
                 [
-                    escaped(one["device"]),
+                    escaped(device["device"]),
                     "not yet" if seen is None else f"{age(self.document['at'] - seen)} ago",
-                    _count(one["rows"]),
-                    "-" if backlog is None else f"{backlog:,} / {size(one['backlog_bytes'])}" if backlog else "none",
-                    Cell(_count(one["rows_dropped"]), _RED if one["rows_dropped"] else _PLAIN),
-                    Cell("silent" if one["silent"] else escaped(one["problem"]), _YELLOW),
+                    _count(device["rows"]),
+                    "-" if backlog is None else f"{backlog:,} / {size(device['backlog_bytes'])}" if backlog else "none",
+                    Cell(_count(device["rows_dropped"]), _RED if device["rows_dropped"] else _PLAIN),
+                    Cell("silent" if device["silent"] else escaped(device["problem"]), _YELLOW),
                 ]
             )
         titles = ["DEVICE", "SEEN", "ROWS", "BACKLOG (BATCHES)", "DROPPED", "" if _quiet(rows) else "PROBLEM"]
@@ -217,14 +218,14 @@ class View:
             )
 
     def _alarms(self) -> None:
-        alarms = self.document["alarms"][-ALARMS_SHOWN:]
-        if alarms:
+        alerts = self.document["alarms"][-ALARMS_SHOWN:]
+        if alerts:
             self._lines.append("")
             self._lines.append(self._painted("ALARMS", _BOLD))
-        for one in alarms:
-            # An alarm without a time is there for as long as its cause.
-            at = "now" if one["at"] is None else _clock(one["at"], self.document["at"])
-            text = f"{at:<8}  {escaped(one['part'])}: {escaped(one['text'])}"
+        for alert in alerts:
+            # An alert without a time describes a condition that still holds.
+            at = "now" if alert["at"] is None else _clock(alert["at"], self.document["at"])
+            text = f"{at:<8}  {escaped(alert['part'])}: {escaped(alert['text'])}"
             self._lines.append(self._painted(text, _RED))
 
 

@@ -1,6 +1,6 @@
-"""Alarms that parts keep in their status files: read as one kind, and told once each.
+"""Read the alerts that services write to their status files under the key `alarms`, and detect new ones.
 
-A part keeps its last few alarms; of more that came between two looks only the count is known.
+A service keeps only its latest few alerts. If more occur between two polls, only their number is known.
 """
 
 from __future__ import annotations
@@ -12,45 +12,45 @@ from typing import Any
 __all__ = ["Alarm", "AlarmWatch", "alarms_of"]
 
 _TIME_MAX_S = 1e11
-"""Seconds since 1970: later than anybody's clock, and a date that the system can write."""
+"""The largest accepted Unix time. It is beyond any real clock, but can still be formatted as a date."""
 
 
 @dataclass(frozen=True, slots=True)
 class Alarm:
-    """What a part wants a person to know; `at_s` in Unix seconds, None for what holds now."""
+    """A message from the service `part` to the operator. `at_s` is a Unix time, or None for an ongoing condition."""
 
     part: str
     text: str
     at_s: float | None
 
 
-def alarms_of(part: str, document: Mapping[str, Any]) -> list[Alarm]:
-    """The alarms in a status file, oldest first; what is none is left out."""
-    found = []
-    alarms = document.get("alarms")
-    for entry in alarms if isinstance(alarms, list) else ():
+def alarms_of(service: str, document: Mapping[str, Any]) -> list[Alarm]:
+    """Return the alerts in a status file, oldest first, skipping malformed entries."""
+    alerts = []
+    entries = document.get("alarms")
+    for entry in entries if isinstance(entries, list) else ():
         if isinstance(entry, str):
-            found.append(Alarm(part, entry, None))
+            alerts.append(Alarm(service, entry, None))
         elif isinstance(entry, dict) and isinstance(entry.get("text"), str):
             at = entry.get("at")
             at_s = float(at) if isinstance(at, int | float) and abs(at) < _TIME_MAX_S else None
-            found.append(Alarm(part, entry["text"], at_s))
-    return found
+            alerts.append(Alarm(service, entry["text"], at_s))
+    return alerts
 
 
 class AlarmWatch:
-    """Says which alarms are new since the last look."""
+    """Tracks how many alerts of each service have been seen."""
 
     def __init__(self) -> None:
         self._counted: dict[str, tuple[object, int]] = {}
 
-    def new(self, part: str, document: Mapping[str, Any]) -> list[Alarm]:
-        """The alarms of `part` that came since the last call for it; after a restart its count begins anew."""
-        alarms = alarms_of(part, document)
+    def new(self, service: str, document: Mapping[str, Any]) -> list[Alarm]:
+        """Return the alerts that `service` added since the last call. The count starts over when it restarts."""
+        alerts = alarms_of(service, document)
         pid = document.get("pid")
         count = document.get("alarm_count")
-        total = count if isinstance(count, int) else len(alarms)
-        before_pid, before = self._counted.get(part, (pid, 0))
-        self._counted[part] = (pid, total)
-        fresh = total - (before if before_pid == pid else 0)
-        return alarms[-fresh:] if fresh > 0 else []
+        total = count if isinstance(count, int) else len(alerts)
+        previous_pid, previous_total = self._counted.get(service, (pid, 0))
+        self._counted[service] = (pid, total)
+        new_count = total - (previous_total if previous_pid == pid else 0)
+        return alerts[-new_count:] if new_count > 0 else []

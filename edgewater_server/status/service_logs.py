@@ -1,8 +1,9 @@
-"""The logs of a stack's parts as one, in the order of time.
+"""Read the logs of a stack's services, merged in time order.
 
-Each line begins with its time, as `edgewater/text/escaping.py` writes it; one that does not belongs to the one
-before it.
-**Bounds**: one line of each log in memory; `last` reads the end of each log alone, TAIL_BYTES.
+Each message starts with a timestamp, in the format of `edgewater/text/escaping.py`. A line without one continues the
+previous message.
+
+Limits: merging holds one line per log in memory. `read_last_lines` reads only the last TAIL_BYTES of each log.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ _TIME_CHARACTERS = 23
 
 
 class Line(NamedTuple):
-    """A line, its part, and its time as text that sorts; a further line of a message has the time of the first."""
+    """A log line of the service `part`. `time` is a sortable string; a continuation line has that of its message.
+
+    `begins` is true for the first line of a message.
+    """
 
     time: str
     part: str
@@ -35,82 +39,82 @@ class Line(NamedTuple):
 
 
 def log_line(text: str) -> str:
-    """`text` of `edgewater up` itself, as a part would log it now."""
-    now = datetime.now()  # noqa: DTZ005 - the logs have this machine's time
+    """Format a message of `edgewater up` like a service's log line, with the current time."""
+    now = datetime.now()  # noqa: DTZ005 - service logs use local time
     return f"{now:%Y-%m-%d %H:%M:%S},{now.microsecond // 1000:03} {text}\n".replace("\n", "\n    ").rstrip(" ")
 
 
 def parts_of(run_dir: Path) -> list[str]:
-    """The parts that have a log."""
+    """Return the names of the services that have a log."""
     return sorted(path.stem for path in run_dir.glob("*.log"))
 
 
-def _read(path: Path, part: str, first_byte: int = 0, time: str = "") -> Iterator[Line]:
+def _read(path: Path, service: str, first_byte: int = 0, time: str = "") -> Iterator[Line]:
     with contextlib.suppress(FileNotFoundError), path.open("rb") as log:
         log.seek(first_byte)
         if first_byte:
             log.readline(LINE_BYTES_MAX)
         while raw := log.readline(LINE_BYTES_MAX):
-            line = _line(raw, part, time)
+            line = _line(raw, service, time)
             time = line.time
             yield line
 
 
-def _line(raw: bytes, part: str, before: str) -> Line:
+def _line(raw: bytes, service: str, previous_time: str) -> Line:
     text = raw.decode("utf-8", "replace").rstrip("\r\n")
     begins = _TIME.match(text) is not None
-    return Line(text[:_TIME_CHARACTERS] if begins else before, part, text, begins)
+    return Line(text[:_TIME_CHARACTERS] if begins else previous_time, service, text, begins)
 
 
 def _merged(logs: list[Iterator[Line]]) -> Iterator[Line]:
     return heapq.merge(*logs, key=lambda line: line.time)
 
 
-def since(run_dir: Path, parts: list[str], time: str) -> Iterator[Line]:
-    """All lines from `time` on, the older logs that a part keeps too."""
+def since(run_dir: Path, services: list[str], time: str) -> Iterator[Line]:
+    """Yield all lines at or after `time`, including those in rotated logs."""
 
-    def of(part: str) -> Iterator[Line]:
-        for path in (run_dir / f"{part}.log.old", run_dir / f"{part}.log"):
-            yield from (line for line in _read(path, part) if line.time >= time)
+    def read_service(service: str) -> Iterator[Line]:
+        for path in (run_dir / f"{service}.log.old", run_dir / f"{service}.log"):
+            yield from (line for line in _read(path, service) if line.time >= time)
 
-    return _merged([of(part) for part in parts])
+    return _merged([read_service(service) for service in services])
 
 
-def last(run_dir: Path, parts: list[str], count: int) -> list[Line]:
-    """The last `count` lines of all parts together, as far as they are in the end of each log."""
+def last(run_dir: Path, services: list[str], count: int) -> list[Line]:
+    """Return the last `count` lines of the merged logs, searching only the tail of each log."""
     logs = []
-    for part in parts:
-        path = run_dir / f"{part}.log"
+    for service in services:
+        path = run_dir / f"{service}.log"
         size = path.stat().st_size if path.exists() else 0
-        logs.append(_read(path, part, max(0, size - TAIL_BYTES)))
+        logs.append(_read(path, service, max(0, size - TAIL_BYTES)))
     return list(deque(_merged(logs), maxlen=count))
 
 
 class Follower:
-    """What is written from now on."""
+    """Follows the service logs from their current ends, like `tail -f`."""
 
-    def __init__(self, run_dir: Path, parts: list[str]) -> None:
-        """`parts`: only these; none: all, those that come later too."""
+    def __init__(self, run_dir: Path, services: list[str]) -> None:
+        """Follow the logs of `services`. An empty list means all logs, including those created later."""
         self._run_dir = run_dir
-        self._parts = parts
+        self._parts = services
         self._at: dict[str, int] = {}
         self._times: dict[str, str] = {}
-        for part in self._parts or parts_of(run_dir):
+        for service in self._parts or parts_of(run_dir):
             with contextlib.suppress(FileNotFoundError):
-                self._at[part] = (run_dir / f"{part}.log").stat().st_size
+                self._at[service] = (run_dir / f"{service}.log").stat().st_size
 
     def new(self) -> Iterator[Line]:
-        """The whole lines that came since the last call."""
-        return _merged([self._new(part) for part in self._parts or parts_of(self._run_dir)])
+        """Yield the complete lines that were written since the last call."""
+        return _merged([self._new(service) for service in self._parts or parts_of(self._run_dir)])
 
-    def _new(self, part: str) -> Iterator[Line]:
-        with contextlib.suppress(FileNotFoundError), (self._run_dir / f"{part}.log").open("rb") as log:
-            at = self._at.get(part, 0)
-            if at > os.fstat(log.fileno()).st_size:
-                at = 0  # it had grown too long, and begins anew
-            log.seek(at)
+    def _new(self, service: str) -> Iterator[Line]:
+        with contextlib.suppress(FileNotFoundError), (self._run_dir / f"{service}.log").open("rb") as log:
+            position = self._at.get(service, 0)
+            if position > os.fstat(log.fileno()).st_size:
+                position = 0  # The log was rotated.
+            log.seek(position)
             while (raw := log.readline(LINE_BYTES_MAX)).endswith(b"\n") or len(raw) == LINE_BYTES_MAX:
-                self._at[part] = log.tell()
-                line = _line(raw, part, self._times.get(part, ""))
-                self._times[part] = line.time
+                self._at[service] = log.tell()
+                line = _line(raw, service, self._times.get(service, ""))
+                self._times[service] = line.time
                 yield line

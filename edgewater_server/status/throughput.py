@@ -1,4 +1,4 @@
-"""How many rows flow through bridges, workers and functions, by their status files."""
+"""Extract the throughput statistics of bridges, workers, MQTT brokers and functions from their status files."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ __all__ = ["bridge_figures", "broker_figures", "function_figures", "worker_figur
 
 
 def _rate(name: str, counter: str, now: Observed, before: Observed | None) -> float | None:
-    """Growth of a counter per second between two status files of one process."""
-    new, old = now.files.get(name), None if before is None else before.files.get(name)
+    """Return a counter's increase per second between two status files of the same process, or None."""
+    new = now.files.get(name)
+    old = None if before is None else before.files.get(name)
     if new is None or old is None or new.get("pid") != old.get("pid"):
         return None
     seconds = (as_number(new.get("at")) or 0.0) - (as_number(old.get("at")) or 0.0)
@@ -22,7 +23,7 @@ def _rate(name: str, counter: str, now: Observed, before: Observed | None) -> fl
 
 
 def bridge_figures(name: str, now: Observed, before: Observed | None) -> dict[str, Any]:
-    """What a bridge took from devices and gave to the log."""
+    """Return the statistics of a bridge, which moves rows from MQTT to the log."""
     file = now.files[name]
     return {
         "name": name,
@@ -31,8 +32,8 @@ def bridge_figures(name: str, now: Observed, before: Observed | None) -> dict[st
         "batches": as_whole(file.get("durable_batches")),
         "in_flight_bytes": as_whole(file.get("in_flight_bytes")),
         "brokers": [
-            {"broker": as_text(one.get("broker")), "state": as_text(one.get("state"))}
-            for one in as_mappings(file.get("brokers"))
+            {"broker": as_text(broker.get("broker")), "state": as_text(broker.get("state"))}
+            for broker in as_mappings(file.get("brokers"))
         ],
         "duplicates": as_whole(file.get("duplicates")),
         "refused": as_whole(file.get("refused")),
@@ -41,17 +42,17 @@ def bridge_figures(name: str, now: Observed, before: Observed | None) -> dict[st
 
 
 def worker_figures(name: str, now: Observed, before: Observed | None) -> dict[str, Any]:
-    """What a worker took from the log and wrote into the lake."""
+    """Return the statistics of a worker, which moves rows from the log to the lake."""
     file = now.files[name]
     raw = file.get("partitions")
     partitions = [
-        {"partition": int(number), **{key: as_number(part.get(key)) for key in ("offset", "end", "lag")}}
-        for number, part in (raw.items() if isinstance(raw, dict) else ())
-        if isinstance(part, dict) and str(number).isdecimal() and str(number).isascii()
+        {"partition": int(number), **{key: as_number(partition.get(key)) for key in ("offset", "end", "lag")}}
+        for number, partition in (raw.items() if isinstance(raw, dict) else ())
+        if isinstance(partition, dict) and str(number).isdecimal() and str(number).isascii()
     ]
-    lags = [as_whole(part["lag"]) for part in partitions if part["lag"] is not None]
+    lags = [as_whole(partition["lag"]) for partition in partitions if partition["lag"] is not None]
     freshness = file.get("freshness")
-    fresh: Mapping[str, Any] = freshness if isinstance(freshness, dict) else {}
+    percentiles: Mapping[str, Any] = freshness if isinstance(freshness, dict) else {}
     return {
         "name": name,
         "job": as_text(file.get("job")) or name,
@@ -60,27 +61,27 @@ def worker_figures(name: str, now: Observed, before: Observed | None) -> dict[st
         "lag_records": sum(lags) if lags else None,
         "keys": as_whole(file.get("keys")),
         "queries": as_whole(file.get("queries")),
-        "freshness_p50_s": as_number(fresh.get("p50_s")),
-        "freshness_p99_s": as_number(fresh.get("p99_s")),
+        "freshness_p50_s": as_number(percentiles.get("p50_s")),
+        "freshness_p99_s": as_number(percentiles.get("p99_s")),
         "last_transaction": as_whole(file.get("last_transaction")),
         "applied_transaction": as_whole(file.get("applied_transaction")),
         "dead_letters": as_whole(file.get("dead_letters")),
         "skipped_rows": as_whole(file.get("skipped_rows")),
         "failing": [
             {
-                "step": as_text(one.get("step")),
-                "batches": as_whole(one.get("batches")),
-                "last_error": as_text(one.get("last_error")),
-                "at": as_number(one.get("at")),
+                "step": as_text(failure.get("step")),
+                "batches": as_whole(failure.get("batches")),
+                "last_error": as_text(failure.get("last_error")),
+                "at": as_number(failure.get("at")),
             }
-            for one in as_mappings(file.get("failing"))
+            for failure in as_mappings(file.get("failing"))
         ],
-        "partitions": sorted(partitions, key=lambda part: part["partition"]),
+        "partitions": sorted(partitions, key=lambda partition: partition["partition"]),
     }
 
 
 def broker_figures(name: str, now: Observed) -> dict[str, Any]:
-    """What the embedded MQTT broker did not pass on."""
+    """Return the embedded MQTT broker's counts of connections, messages and dropped messages."""
     file = now.files[name]
     last = file.get("last_drop")
     drop: Mapping[str, Any] = last if isinstance(last, dict) else {}
@@ -95,20 +96,20 @@ def broker_figures(name: str, now: Observed) -> dict[str, Any]:
 
 
 def function_figures(name: str, agent: File) -> list[dict[str, Any]]:
-    """What an agent on this machine says of its functions, counted since it started."""
+    """Return the statistics of a local agent's functions since the agent started."""
     return [
         {
             "part": name,
             "device": as_text(agent.get("device")),
-            "name": as_text(one.get("name")),
-            "state": as_text(one.get("state")),
-            "version": as_text(one.get("version")),
-            "trigger": as_text(one.get("trigger")),
-            "url": as_text(one.get("url")),
-            "calls": as_whole(one.get("calls")),
-            "failed": as_whole(one.get("failed")),
-            "rows": as_whole(one.get("rows")),
-            "last_error": as_text(one.get("last_error")),
+            "name": as_text(function.get("name")),
+            "state": as_text(function.get("state")),
+            "version": as_text(function.get("version")),
+            "trigger": as_text(function.get("trigger")),
+            "url": as_text(function.get("url")),
+            "calls": as_whole(function.get("calls")),
+            "failed": as_whole(function.get("failed")),
+            "rows": as_whole(function.get("rows")),
+            "last_error": as_text(function.get("last_error")),
         }
-        for one in as_mappings(agent.get("functions"))
+        for function in as_mappings(agent.get("functions"))
     ]

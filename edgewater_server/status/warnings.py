@@ -1,5 +1,7 @@
-"""Collect the warnings of all services (see `edgewater.settings.unmatched_names`), and print each once in
-`edgewater up`."""
+"""Collect the warnings of all services, and print each one once in `edgewater up`.
+
+The warnings are about settings that match nothing; see `edgewater.settings.unmatched_names`.
+"""
 
 from __future__ import annotations
 
@@ -17,16 +19,20 @@ __all__ = ["WarningWatch", "collect_warnings"]
 DELAY_S = 4.0
 """A warning is printed when it outlasts the next check, since the first rows with the name may be on their way."""
 _SAVED_FILE = "file"
-"""The kind of warning for a saved file that is not in effect. `saved_files.py` prints these itself."""
+"""The kind of warning for a saved file that is not in effect. `stack/auto_reload.py` prints these itself."""
 
 
-def collect_warnings(now: Observed) -> list[dict[str, str]]:
+def collect_warnings(observation: Observed) -> list[dict[str, str]]:
     """Return the warnings of the running services for the status document, each once."""
-    files = {part: file for part, file in now.files.items() if now.alive.get(part) and file.get("state") != "stopped"}
+    files = {
+        service: file
+        for service, file in observation.files.items()
+        if observation.alive.get(service) and file.get("state") != "stopped"
+    }
     jobs = {as_text(file.get("job")) for file in files.values()}
     declared = {table for file in files.values() for table in as_texts(file.get("declared_tables"))}
     warnings: dict[tuple[str, str, str], dict[str, str]] = {}
-    for part, file in files.items():
+    for service, file in files.items():
         for entry in as_mappings(file.get("warnings"))[:WARNINGS_MAX]:
             warning = UnmatchedName(**{field.name: as_text(entry.get(field.name)) for field in fields(UnmatchedName)})
             if warning.job and warning.job not in jobs:
@@ -38,7 +44,7 @@ def collect_warnings(now: Observed) -> list[dict[str, str]]:
             warnings.setdefault(
                 (warning.setting, warning.kind, warning.name),
                 {
-                    "part": part,
+                    "part": service,
                     "setting": warning.setting,
                     "kind": warning.kind,
                     "name": warning.name,

@@ -90,7 +90,7 @@ def test_the_first_line_says_how_it_is(browser: Browser, tmp_path: Path, monkeyp
         stack.writes = False
         monkeypatch.setattr(reader, "_free_bytes", lambda _: 0)
         browser.until("document.querySelector('#needs h3').textContent.includes('is full (0 bytes free)')")
-        shown(browser, f"{stack.url}/", "#needs", "make room", PHONE)
+        shown(browser, f"{stack.url}/", "#needs", "free some space", PHONE)
         stack.end()
         browser.until("document.querySelector('#away')?.textContent.startsWith('No connection since ')")
         assert browser.value("document.querySelector('#well').textContent") == "Nobody knows whether all is well"

@@ -333,7 +333,7 @@ class TestServers:
         with Product(tmp_path / "run", "log", command) as first:
             first.ready()
             mistake(tmp_path, "log", "run", "--dir", "log", "--port", "0").says(
-                1, f"log directory log is in use by process {first.pid}; end that one, or give another --dir"
+                1, f"log directory log is in use by process {first.pid}; stop that process, or use another --dir"
             )
             assert first.alive
 

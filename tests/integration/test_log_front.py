@@ -157,7 +157,7 @@ def test_connections_beyond_the_limit_are_refused(tmp_path: Path) -> None:
             wire.api_versions()
         until(lambda: server.status()["connections_refused"] == 20)
         (alarm,) = server.status()["alarms"]
-        assert "20 connections beyond connections_max refused" in alarm
+        assert "20 connections rejected at connections_max" in alarm
         assert server.product.tail().count("refused: connections_max of 5 are open") == 5
         wires[0].close()
         until(lambda: server.status()["connections"] == 4)
@@ -219,7 +219,7 @@ def test_slow_readers_are_bounded_and_closed(log: LogServer, healthy: Any, recor
     record_property("log, 40 slow readers, MiB", max(grown) / MIB)
     record_property("log, 40 slow readers, longest wait of others, s", max(waits_s))
     assert max(unsent) <= (32 + 8) * MIB, "unsent_bytes_max, and one answer more"
-    assert any("neither sent nor took" in alarm for alarm in log.status()["alarms"])
+    assert any("stalled connection" in alarm for alarm in log.status()["alarms"])
 
 
 @pytest.mark.long

@@ -226,7 +226,7 @@ def test_killed_while_a_start_tidies_up(
     names = {path.suffix for path in folder.iterdir()}
     if left is aside:
         assert ".cut" in names
-        assert [text for text in alarms if "the disk lost what it had synced" in text], alarms
+        assert [text for text in alarms if "the disk lost synced data" in text], alarms
     else:
         assert names <= {".log", ".seal"}
         assert not alarms

@@ -72,7 +72,7 @@ def test_who_is_refused_is_told_why(ca: Authority, own: dict[str, str], log: Emb
     # It tries again and again, and the log names five refusals of a kind a minute.
     assert "requires TLS; set identity" in refusal(servers, "")
     words = log.process.tail()
-    for reason in ("is no TLS", "its certificate has expired", "that of 'pump'", "it does not know our certificate's"):
+    for reason in ("is not TLS", "its certificate has expired", "that of 'pump'", "it does not know our certificate's"):
         assert reason in words
 
 
@@ -98,7 +98,7 @@ def test_a_log_without_an_identity(own: dict[str, str], tmp_path: Path) -> None:
         assert "it speaks no TLS on this port; give both sides an identity" in refusal(
             plain.bootstrap_servers, own["worker"]
         )
-        assert "this is TLS, and this log has no identity" in plain.process.tail()
+        assert "this is TLS, but the log has no certificate" in plain.process.tail()
     everywhere = ("--port", "0", "--host", "0.0.0.0", "--advertised-host", "log.lan")
     found = mistake(tmp_path, "log", "run", "--dir", "l", *everywhere, debug=False)
     found.says(1, "host '0.0.0.0' can be reached from other machines", "give --identity")

@@ -198,7 +198,10 @@ def test_saved_files_are_loaded_again_and_broken_ones_are_not(up: Running, tmp_p
 
     until(lambda: rows("readings", 71.5), what="the first version's rows")
     boiler.write_text(FUNCTION.replace("71.5", "1 +"))
-    until(lambda: "boiler.py:5: SyntaxError: invalid syntax; the version before goes on" in up.said, what="the line")
+    until(
+        lambda: "boiler.py:5: SyntaxError: invalid syntax; the previous version stays active" in up.said,
+        what="the line",
+    )
     assert up.status()[0] == 0
     pids = [one["pid"] for one in up.status()[1]["processes"]]
     boiler.write_text(FUNCTION.replace("71.5", "72.5"))

@@ -128,7 +128,7 @@ def test_what_a_clear_error_is(tmp_path: Path) -> None:
 
 def test_the_failure_of_a_database_is_named(disks: Path) -> None:
     """What the log says of it names the file."""
-    with pytest.raises(OSError, match=r"catalog.sqlite takes no changes"):
+    with pytest.raises(OSError, match=r"catalog.sqlite cannot be written"):
         raise OSError(_refusal(disks))
 
 

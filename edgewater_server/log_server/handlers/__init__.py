@@ -1,4 +1,4 @@
-"""What each request does: one function per request, by api key. Bytes and sockets are elsewhere."""
+"""One handler function for each Kafka request type. Handlers work on decoded requests and never touch sockets."""
 
 from __future__ import annotations
 
@@ -34,4 +34,4 @@ HANDLERS: dict[int, Handler] = {
     47: groups.offset_delete,
     60: metadata.describe_cluster,
 }
-"""Api key -> handler, for exactly the keys in `codec.SUPPORTED`."""
+"""Maps each API key in `codec.SUPPORTED` to its handler."""

@@ -1,4 +1,4 @@
-"""What every handler works on: the store, the groups, the node's own address, the settings, the clock."""
+"""The state that every request handler receives, and the types that handlers return."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LEADER_EPOCH = 0
 
 @dataclass
 class Broker:
-    """One node, which leads everything and coordinates all groups; `host` and `port` are what clients are told."""
+    """The single node, which leads all partitions and coordinates all groups. `host` and `port` are advertised."""
 
     settings: LogSettings
     store: Store
@@ -32,22 +32,22 @@ class Broker:
     host: str
     port: int
     unsent: Room
-    """Records in answers that clients have not taken yet."""
+    """The memory budget for records in responses that clients have not read yet."""
 
     def now_ms(self) -> int:
-        """Milliseconds since 1970, UTC."""
+        """Return the milliseconds since the Unix epoch."""
         return self.clock.time_us() // 1000
 
 
 @dataclass(frozen=True, slots=True)
 class Large:
-    """A response with `bytes` of records, which are held of `Broker.unsent` until whoever sends it gives them back."""
+    """A response whose records hold `bytes` of `BrokerContext.unsent`. The connection that sends it releases them."""
 
     response: Any
     bytes: int
 
 
 Answer = Any
-"""A response message, or a Large one; None where the protocol has no answer; or an awaitable of one."""
+"""A response message, a BudgetedResponse, None if the protocol has no response, or an awaitable of one of these."""
 
 Handler = Callable[[Broker, Request], Answer | Awaitable[Answer]]

@@ -1,7 +1,10 @@
-"""Requests of consumer groups: membership, offsets, and what admin tools ask about them.
+"""Handlers for consumer group requests: membership, offsets and administration.
 
-**Delivery**: an offset that was answered is in the offsets' file; see `catalog.py` for what a power loss takes.
-**Bounds**: metadata of a commit has at most METADATA_CHARACTERS_MAX; offsets are kept for existing partitions only.
+Guarantees: an acknowledged commit has been written to the offset store. See `catalog.py` for what a power loss can
+drop.
+
+Limits: commit metadata has at most METADATA_CHARACTERS_MAX characters. Offsets are stored only for partitions that
+exist.
 """
 
 from __future__ import annotations
@@ -50,7 +53,7 @@ _LEAVES_MANY_FROM_VERSION = 3
 
 
 def join_group(broker: Broker, request: Request) -> Any:
-    """Join, or join again; answered when the group's next generation is formed."""
+    """Handle JoinGroup. The response is sent when the group's next generation has formed."""
     body = request.body
     rebalance_ms = body.rebalance_timeout_ms if body.rebalance_timeout_ms >= 0 else body.session_timeout_ms
     joining = Joining(
@@ -61,7 +64,7 @@ def join_group(broker: Broker, request: Request) -> Any:
         session_timeout_s=body.session_timeout_ms / 1000,
         rebalance_timeout_s=rebalance_ms / 1000,
         protocol_type=body.protocol_type,
-        protocols=tuple((each.name, each.metadata or b"") for each in body.protocols),
+        protocols=tuple((protocol.name, protocol.metadata or b"") for protocol in body.protocols),
     )
     try:
         reply = broker.coordinator.join(body.group_id, joining, invite=request.version >= _INVITES_FROM_VERSION)
@@ -91,12 +94,12 @@ def _joined(reply: JoinReply) -> Any:
 
 
 def sync_group(broker: Broker, request: Request) -> Any:
-    """The leader gives assignments, everybody gets theirs."""
+    """Handle SyncGroup, in which the leader sends the assignments and every member receives its own."""
     body = request.body
-    given = {each.member_id: each.assignment or b"" for each in body.assignments}
+    assignments = {entry.member_id: entry.assignment or b"" for entry in body.assignments}
     try:
         future = broker.coordinator.sync(
-            body.group_id, body.member_id, body.group_instance_id, body.generation_id, given
+            body.group_id, body.member_id, body.group_instance_id, body.generation_id, assignments
         )
     except ProtocolError as error:
         return _synced(SyncReply(error.code))
@@ -108,7 +111,7 @@ def _synced(reply: SyncReply) -> Any:
 
 
 def heartbeat(broker: Broker, request: Request) -> Any:
-    """The member is alive."""
+    """Handle Heartbeat, which extends the member's session."""
     body = request.body
     try:
         code = broker.coordinator.heartbeat(body.group_id, body.member_id, body.group_instance_id, body.generation_id)
@@ -118,17 +121,17 @@ def heartbeat(broker: Broker, request: Request) -> Any:
 
 
 def leave_group(broker: Broker, request: Request) -> Any:
-    """Members leave at once instead of by their session timeout."""
+    """Handle LeaveGroup, which removes members without waiting for their session timeout."""
     body = request.body
     if request.version < _LEAVES_MANY_FROM_VERSION:
         return LeaveGroupResponse(error_code=_leave(broker, body.group_id, body.member_id, None))
     members = [
         LeaveGroupResponse.MemberResponse(
-            member_id=each.member_id,
-            group_instance_id=each.group_instance_id,
-            error_code=_leave(broker, body.group_id, each.member_id, each.group_instance_id),
+            member_id=member.member_id,
+            group_instance_id=member.group_instance_id,
+            error_code=_leave(broker, body.group_id, member.member_id, member.group_instance_id),
         )
-        for each in body.members
+        for member in body.members
     ]
     return LeaveGroupResponse(error_code=Code.NONE, members=members)
 
@@ -141,7 +144,7 @@ def _leave(broker: Broker, group: str, member_id: str, instance_id: str | None) 
 
 
 def offset_commit(broker: Broker, request: Request) -> Any:
-    """Keep a group's offsets, for the partitions that exist."""
+    """Handle OffsetCommit, storing the offsets of the partitions that exist."""
     body = request.body
     try:
         code = broker.coordinator.check_commit(
@@ -152,26 +155,30 @@ def offset_commit(broker: Broker, request: Request) -> Any:
     codes: dict[tuple[str, int], Code] = {}
     accepted: list[CommittedOffset] = []
     for topic in body.topics:
-        for each in topic.partitions:
-            key = (topic.name, each.partition_index)
-            codes[key] = code if code is not Code.NONE else _check_offset(broker, topic.name, each)
+        for partition in topic.partitions:
+            key = (topic.name, partition.partition_index)
+            codes[key] = code if code is not Code.NONE else _check_offset(broker, topic.name, partition)
             if codes[key] is Code.NONE:
-                metadata = each.committed_metadata or ""
-                accepted.append(CommittedOffset(*key, each.committed_offset, each.committed_leader_epoch, metadata))
+                metadata = partition.committed_metadata or ""
+                accepted.append(
+                    CommittedOffset(*key, partition.committed_offset, partition.committed_leader_epoch, metadata)
+                )
     if accepted:
         try:
             broker.coordinator.commit(body.group_id, accepted)
         except sqlite3.Error as error:
-            _LOG.error("offsets of group %s were not kept: %s", body.group_id, error)
-            codes.update({(each.topic, each.partition): Code.COORDINATOR_NOT_AVAILABLE for each in accepted})
+            _LOG.error("offsets of group %s were not stored: %s", body.group_id, error)
+            codes.update(
+                {(partition.topic, partition.partition): Code.COORDINATOR_NOT_AVAILABLE for partition in accepted}
+            )
     topics = [
         OffsetCommitResponse.OffsetCommitResponseTopic(
             name=topic.name,
             partitions=[
                 OffsetCommitResponse.OffsetCommitResponseTopic.OffsetCommitResponsePartition(
-                    partition_index=each.partition_index, error_code=codes[topic.name, each.partition_index]
+                    partition_index=partition.partition_index, error_code=codes[topic.name, partition.partition_index]
                 )
-                for each in topic.partitions
+                for partition in topic.partitions
             ],
         )
         for topic in body.topics
@@ -179,28 +186,28 @@ def offset_commit(broker: Broker, request: Request) -> Any:
     return OffsetCommitResponse(topics=topics)
 
 
-def _check_offset(broker: Broker, topic: str, wanted: Any) -> Code:
+def _check_offset(broker: Broker, topic: str, requested: Any) -> Code:
     try:
-        broker.store.partition(topic, wanted.partition_index)
+        broker.store.partition(topic, requested.partition_index)
     except ProtocolError as error:
         return error.code
-    if len(wanted.committed_metadata or "") > METADATA_CHARACTERS_MAX:
+    if len(requested.committed_metadata or "") > METADATA_CHARACTERS_MAX:
         return Code.OFFSET_METADATA_TOO_LARGE
     return Code.NONE
 
 
 def offset_delete(broker: Broker, request: Request) -> Any:
-    """Forget a group's offsets of some partitions."""
+    """Handle OffsetDelete, which deletes a group's offsets for some partitions."""
     body = request.body
     codes: dict[tuple[str, int], Code] = {}
     for topic in body.topics:
-        for each in topic.partitions:
+        for partition in topic.partitions:
             try:
-                broker.store.partition(topic.name, each.partition_index)
+                broker.store.partition(topic.name, partition.partition_index)
             except ProtocolError as error:
-                codes[topic.name, each.partition_index] = error.code
+                codes[topic.name, partition.partition_index] = error.code
             else:
-                codes[topic.name, each.partition_index] = Code.NONE
+                codes[topic.name, partition.partition_index] = Code.NONE
     try:
         codes |= broker.coordinator.delete_offsets(
             body.group_id, [key for key, code in codes.items() if code is Code.NONE]
@@ -215,9 +222,9 @@ def offset_delete(broker: Broker, request: Request) -> Any:
             name=topic.name,
             partitions=[
                 OffsetDeleteResponse.OffsetDeleteResponseTopic.OffsetDeleteResponsePartition(
-                    partition_index=each.partition_index, error_code=codes[topic.name, each.partition_index]
+                    partition_index=partition.partition_index, error_code=codes[topic.name, partition.partition_index]
                 )
-                for each in topic.partitions
+                for partition in topic.partitions
             ],
         )
         for topic in body.topics
@@ -226,20 +233,20 @@ def offset_delete(broker: Broker, request: Request) -> Any:
 
 
 def offset_fetch(broker: Broker, request: Request) -> Any:
-    """A group's offsets: of the partitions asked for, or all."""
+    """Handle OffsetFetch, for the requested partitions or for all of them."""
     body = request.body
     committed = broker.coordinator.committed(body.group_id)
     if body.topics is None:
-        wanted: dict[str, list[int]] = {}
+        requested: dict[str, list[int]] = {}
         for topic, number in committed:
-            wanted.setdefault(topic, []).append(number)
+            requested.setdefault(topic, []).append(number)
     else:
-        wanted = {topic.name: list(topic.partition_indexes) for topic in body.topics}
+        requested = {topic.name: list(topic.partition_indexes) for topic in body.topics}
     topics = [
         OffsetFetchResponse.OffsetFetchResponseTopic(
             name=name, partitions=[_fetched(number, committed.get((name, number))) for number in numbers]
         )
-        for name, numbers in wanted.items()
+        for name, numbers in requested.items()
     ]
     return OffsetFetchResponse(topics=topics, error_code=Code.NONE)
 
@@ -255,7 +262,7 @@ def _fetched(number: int, offset: CommittedOffset | None) -> Any:
 
 
 def list_groups(broker: Broker, _: Request) -> Any:
-    """All groups with members or with offsets."""
+    """Handle ListGroups, listing the groups that have members or committed offsets."""
     groups = []
     for name in broker.coordinator.names:
         group = broker.coordinator.group(name)
@@ -265,9 +272,9 @@ def list_groups(broker: Broker, _: Request) -> Any:
 
 
 def describe_groups(broker: Broker, request: Request) -> Any:
-    """State and members of groups."""
-    known = set(broker.coordinator.names)
-    groups = [_describe(broker, name, known=name in known) for name in dict.fromkeys(request.body.groups)]
+    """Handle DescribeGroups, which returns the state and members of each group."""
+    existing = set(broker.coordinator.names)
+    groups = [_describe(broker, name, known=name in existing) for name in dict.fromkeys(request.body.groups)]
     return DescribeGroupsResponse(groups=groups)
 
 
@@ -280,14 +287,14 @@ def _describe(broker: Broker, name: str, *, known: bool) -> Any:
         )
     members = [
         DescribeGroupsResponse.DescribedGroup.DescribedGroupMember(
-            member_id=each.id,
-            group_instance_id=each.joining.instance_id,
-            client_id=each.joining.client_id,
-            client_host=each.joining.client_host,
-            member_metadata=each.metadata(group.protocol),
-            member_assignment=each.assignment,
+            member_id=member.id,
+            group_instance_id=member.joining.instance_id,
+            client_id=member.joining.client_id,
+            client_host=member.joining.client_host,
+            member_metadata=member.metadata(group.protocol),
+            member_assignment=member.assignment,
         )
-        for each in group.members.values()
+        for member in group.members.values()
     ]
     return DescribeGroupsResponse.DescribedGroup(
         error_code=Code.NONE,
@@ -300,7 +307,7 @@ def _describe(broker: Broker, name: str, *, known: bool) -> Any:
 
 
 def delete_groups(broker: Broker, request: Request) -> Any:
-    """Forget groups without members, and their offsets."""
+    """Handle DeleteGroups, which deletes empty groups and their offsets."""
     results = [
         DeleteGroupsResponse.DeletableGroupResult(group_id=name, error_code=broker.coordinator.delete(name))
         for name in request.body.groups_names

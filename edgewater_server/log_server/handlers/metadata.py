@@ -1,8 +1,8 @@
-"""Requests about the node itself: ApiVersions, Metadata, DescribeCluster, FindCoordinator, InitProducerId.
+"""Handlers for requests about the node: ApiVersions, Metadata, DescribeCluster, FindCoordinator and InitProducerId.
 
-**Delivery**: a producer id is answered after the block it comes from is reserved durably, so none is given twice.
-**Bounds**: answers grow with the number of partitions (partitions_max): a topic is described once, however often it was
-asked for.
+Guarantees: a producer id is returned only after its block has been durably reserved, so no id is issued twice.
+
+Limits: a topic is described once even if a request repeats it, so partitions_max bounds the response size.
 """
 
 from __future__ import annotations
@@ -33,24 +33,24 @@ _GROUP_KEY = 0
 
 
 def api_versions(_: Broker, __: Request | None, code: Code = Code.NONE) -> Any:
-    """What this log can do; transactions and the next-generation group protocol are not in it."""
+    """Handle ApiVersions. Transactions and the new consumer group protocol are not advertised."""
     keys = [
-        ApiVersionsResponse.ApiVersion(api_key=key, min_version=least, max_version=most)
-        for key, least, most in advertised()
+        ApiVersionsResponse.ApiVersion(api_key=key, min_version=min_version, max_version=max_version)
+        for key, min_version, max_version in advertised()
     ]
     return ApiVersionsResponse(error_code=code, api_keys=keys)
 
 
 def metadata(broker: Broker, request: Request) -> Any:
-    """Brokers (this one) and topics by name or id."""
-    wanted = request.body.topics
-    if wanted is None or (request.version == 0 and not wanted):
+    """Handle Metadata, describing this broker and the topics requested by name or id."""
+    requested = request.body.topics
+    if requested is None or (request.version == 0 and not requested):
         topics = [_describe(topic) for topic in broker.store.topics.values()]
     else:
         by_id = {topic.id: topic.name for topic in broker.store.topics.values()}
         create = broker.settings.auto_create_topics and request.body.allow_auto_topic_creation
-        once = {(each.name, each.topic_id): each for each in wanted}
-        topics = [_find(broker, each, by_id, create=create) for each in once.values()]
+        unique = {(entry.name, entry.topic_id): entry for entry in requested}
+        topics = [_find(broker, entry, by_id, create=create) for entry in unique.values()]
     return MetadataResponse(
         brokers=[
             MetadataResponse.MetadataResponseBroker(node_id=NODE_ID, host=broker.host, port=broker.port, rack=None)
@@ -61,14 +61,14 @@ def metadata(broker: Broker, request: Request) -> Any:
     )
 
 
-def _find(broker: Broker, wanted: Any, by_id: dict[uuid.UUID, str], *, create: bool) -> Any:
-    name: str | None = wanted.name
+def _find(broker: Broker, requested: Any, by_id: dict[uuid.UUID, str], *, create: bool) -> Any:
+    name: str | None = requested.name
     if name is None:
-        name = by_id.get(wanted.topic_id)
+        name = by_id.get(requested.topic_id)
     if name is None:
         code = Code.UNKNOWN_TOPIC_ID
         return MetadataResponse.MetadataResponseTopic(
-            error_code=code, name=None, topic_id=wanted.topic_id, partitions=[]
+            error_code=code, name=None, topic_id=requested.topic_id, partitions=[]
         )
     if name not in broker.store.topics and create:
         try:
@@ -103,13 +103,13 @@ def _describe(topic: Topic) -> Any:
 
 
 def describe_cluster(broker: Broker, _: Request) -> Any:
-    """One broker, which is the controller too."""
+    """Handle DescribeCluster. The only broker is also the controller."""
     brokers = [DescribeClusterResponse.DescribeClusterBroker(broker_id=NODE_ID, host=broker.host, port=broker.port)]
     return DescribeClusterResponse(cluster_id=broker.store.catalog.cluster_id, controller_id=NODE_ID, brokers=brokers)
 
 
 def find_coordinator(broker: Broker, request: Request) -> Any:
-    """This node coordinates every group, and no transaction."""
+    """Handle FindCoordinator. This node coordinates every group; transactions are rejected."""
     if request.body.key_type != _GROUP_KEY:
         code, message = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "transactions are not supported by this log"
         return FindCoordinatorResponse(error_code=code, error_message=message, node_id=-1, host="", port=-1)
@@ -119,7 +119,7 @@ def find_coordinator(broker: Broker, request: Request) -> Any:
 
 
 def init_producer_id(broker: Broker, request: Request) -> Any:
-    """A new id for an idempotent producer. With a transactional id: the error that tells clients never to try again."""
+    """Handle InitProducerId for an idempotent producer. A transactional id gets an error that clients do not retry."""
     if request.body.transactional_id is not None:
         return InitProducerIdResponse(
             error_code=Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, producer_id=-1, producer_epoch=-1
@@ -127,8 +127,8 @@ def init_producer_id(broker: Broker, request: Request) -> Any:
     try:
         producer_id = broker.store.catalog.producer_id()
     except sqlite3.Error as error:
-        # As Apache Kafka does while it has no ids to give: clients ask again.
-        _LOG.error("no producer id can be given: %s", error)
+        # Apache Kafka returns this code while it has no ids available, and clients retry.
+        _LOG.error("cannot allocate a producer id: %s", error)
         code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return InitProducerIdResponse(error_code=code, producer_id=-1, producer_epoch=-1)
     return InitProducerIdResponse(error_code=Code.NONE, producer_id=producer_id, producer_epoch=0)

@@ -1,9 +1,10 @@
-"""Requests that carry records: Produce, Fetch, ListOffsets.
+"""Handlers for the requests that read and write records: Produce, Fetch and ListOffsets.
 
-**Delivery**: acks=all is answered after the sync that covers it, also for a repeated batch whose first append is not
-yet synced; acks=1 after the append, acks=0 never. Fetch and ListOffsets know synced records only.
-**Bounds**: a fetch answers at most fetch_bytes_max, or one whole batch where that is larger, and waits at most
-WAIT_MAX_S. While unsent_bytes_max of records wait for slow clients it reads nothing; it waits for room too.
+Guarantees: acks=all is acknowledged after the sync that covers the batch, also for a duplicate whose original is not
+yet synced. acks=1 is acknowledged after the append, and acks=0 never. Fetch and ListOffsets see only synced records.
+
+Limits: a fetch returns at most fetch_bytes_max, or one batch if that is larger, and waits at most WAIT_MAX_S. While
+slow clients have unsent_bytes_max of records outstanding, a fetch reads nothing and waits for that budget.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _PartitionData = FetchResponse.FetchableTopicResponse.PartitionData
 
 
 class _Produced:
-    """One produce request under way: its response, and how many of its partitions still wait for their sync."""
+    """A produce request in flight: its response, and the number of partitions that are not yet synced."""
 
     def __init__(self, broker: Broker, body: Any) -> None:
         self.body = body
@@ -43,16 +44,16 @@ class _Produced:
         self.response = ProduceResponse(responses=[], throttle_time_ms=0)
 
     def wait_for(self, partition: Partition, next_offset: int, entry: Any) -> None:
-        """Answer only after everything below `next_offset` is synced."""
+        """Delay the response until everything below `next_offset` is synced."""
         self._open += 1
 
-        def synced(code: Code) -> None:
+        def on_synced(code: Code) -> None:
             if code is not Code.NONE:
                 entry.error_code, entry.base_offset = code, -1
                 entry.error_message = partition.failure
             self._close_one()
 
-        partition.when_synced(next_offset, synced)
+        partition.when_synced(next_offset, on_synced)
 
     def _close_one(self) -> None:
         self._open -= 1
@@ -60,27 +61,27 @@ class _Produced:
             self._future.set_result(self.response)
 
     def answer(self) -> asyncio.Future[Answer]:
-        """The response, once nothing is waited for any more."""
+        """Return the future of the response. Call this once, after all calls of `wait_for()`."""
         self._close_one()
         return self._future
 
 
 def produce(broker: Broker, request: Request) -> Any:
-    """Append each partition's batch."""
+    """Handle Produce, appending one batch to each partition."""
     body = request.body
-    produced = _Produced(broker, body)
+    pending = _Produced(broker, body)
     for topic in body.topic_data:
-        entries = [_produce_one(broker, topic.name, each, produced) for each in topic.partition_data]
-        produced.response.responses.append(
+        entries = [_produce_one(broker, topic.name, partition_data, pending) for partition_data in topic.partition_data]
+        pending.response.responses.append(
             ProduceResponse.TopicProduceResponse(name=topic.name, partition_responses=entries)
         )
     if body.acks == _ACKS_NONE:
         return None
-    return produced.answer()
+    return pending.answer()
 
 
-def _produce_one(broker: Broker, topic: str, data: Any, produced: _Produced) -> Any:
-    body = produced.body
+def _produce_one(broker: Broker, topic: str, data: Any, pending: _Produced) -> Any:
+    body = pending.body
     entry = _PartitionResponse(
         index=data.index,
         error_code=Code.NONE,
@@ -92,7 +93,7 @@ def _produce_one(broker: Broker, topic: str, data: Any, produced: _Produced) -> 
     )
     try:
         _check_produce(body)
-        partition, appended = broker.store.append(topic, data.index, data.records or b"", produced.now_ms)
+        partition, appended = broker.store.append(topic, data.index, data.records or b"", pending.now_ms)
     except ProtocolError as error:
         if body.acks == _ACKS_NONE:
             raise
@@ -101,7 +102,7 @@ def _produce_one(broker: Broker, topic: str, data: Any, produced: _Produced) -> 
     entry.base_offset, entry.log_append_time_ms = appended.base_offset, appended.append_time_ms
     entry.log_start_offset = partition.log_start_offset
     if body.acks == _ACKS_ALL:
-        produced.wait_for(partition, appended.next_offset, entry)
+        pending.wait_for(partition, appended.next_offset, entry)
     return entry
 
 
@@ -115,7 +116,7 @@ def _check_produce(body: Any) -> None:
 
 @dataclass
 class _Read:
-    """What one partition of a fetch gives now."""
+    """The result of reading one partition for a fetch."""
 
     topic: str
     number: int
@@ -125,7 +126,7 @@ class _Read:
 
 
 def fetch(broker: Broker, request: Request) -> Any:
-    """Records of each partition from its offset on; waits for min_bytes up to max_wait_ms."""
+    """Handle Fetch, waiting up to max_wait_ms for min_bytes of records."""
     reads = _read_all(broker, request.body)
     wait_s = min(request.body.max_wait_ms / 1000, WAIT_MAX_S)
     if wait_s <= 0 or _enough(broker, request.body, reads):
@@ -151,12 +152,12 @@ def _held(broker: Broker, reads: list[_Read]) -> Any:
 
 
 async def _any_moved(broker: Broker, partitions: list[Partition], deadline_s: float) -> None:
-    """Return when a partition has something new, when there is room again, or at the deadline."""
-    moved: asyncio.Future[None] = broker.loop.create_future()
+    """Wait until a partition has new records, the memory budget has space again, or the deadline passes."""
+    changed: asyncio.Future[None] = broker.loop.create_future()
 
     def wake() -> None:
-        if not moved.done():
-            moved.set_result(None)
+        if not changed.done():
+            changed.set_result(None)
 
     watcher: Callable[[], None] = wake
     timer = broker.loop.call_at(deadline_s, wake)
@@ -165,7 +166,7 @@ async def _any_moved(broker: Broker, partitions: list[Partition], deadline_s: fl
     for partition in partitions:
         partition.watchers.add(watcher)
     try:
-        await moved
+        await changed
     finally:
         timer.cancel()
         broker.unsent.waiters.pop(watcher, None)
@@ -174,41 +175,41 @@ async def _any_moved(broker: Broker, partitions: list[Partition], deadline_s: fl
 
 
 def _read_all(broker: Broker, body: Any) -> list[_Read]:
-    room = broker.unsent.left
-    left = min(max(body.max_bytes, 0), broker.settings.fetch_bytes_max, room)
+    budget_left = broker.unsent.left
+    remaining = min(max(body.max_bytes, 0), broker.settings.fetch_bytes_max, budget_left)
     reads: list[_Read] = []
-    empty = room > 0
+    empty = budget_left > 0
     for topic in body.topics:
-        for each in topic.partitions:
-            bytes_max = min(left, max(each.partition_max_bytes, 0))
-            read = _read_one(broker, topic.topic, each, bytes_max, whole_first=empty)
-            left = max(0, left - len(read.records))
+        for requested in topic.partitions:
+            bytes_max = min(remaining, max(requested.partition_max_bytes, 0))
+            read = _read_one(broker, topic.topic, requested, bytes_max, whole_first=empty)
+            remaining = max(0, remaining - len(read.records))
             empty = empty and not read.records
             reads.append(read)
     return reads
 
 
-def _read_one(broker: Broker, topic: str, wanted: Any, bytes_max: int, *, whole_first: bool) -> _Read:
+def _read_one(broker: Broker, topic: str, requested: Any, bytes_max: int, *, whole_first: bool) -> _Read:
     try:
-        partition = broker.store.partition(topic, wanted.partition)
+        partition = broker.store.partition(topic, requested.partition)
     except ProtocolError as error:
-        return _Read(topic, wanted.partition, error.code)
+        return _Read(topic, requested.partition, error.code)
     if not bytes_max and not whole_first:
-        return _Read(topic, wanted.partition, Code.NONE, partition=partition)
+        return _Read(topic, requested.partition, Code.NONE, partition=partition)
     try:
-        records = partition.read(wanted.fetch_offset, bytes_max, whole_first=whole_first)
+        records = partition.read(requested.fetch_offset, bytes_max, whole_first=whole_first)
     except ProtocolError as error:
-        return _Read(topic, wanted.partition, error.code, partition=partition)
+        return _Read(topic, requested.partition, error.code, partition=partition)
     except (OSError, DecodeError) as error:
-        _LOG.error("read of %s-%d at offset %d failed: %s", topic, wanted.partition, wanted.fetch_offset, error)
-        return _Read(topic, wanted.partition, Code.KAFKA_STORAGE_ERROR, partition=partition)
-    return _Read(topic, wanted.partition, Code.NONE, records, partition)
+        _LOG.error("read of %s-%d at offset %d failed: %s", topic, requested.partition, requested.fetch_offset, error)
+        return _Read(topic, requested.partition, Code.KAFKA_STORAGE_ERROR, partition=partition)
+    return _Read(topic, requested.partition, Code.NONE, records, partition)
 
 
 def _enough(broker: Broker, body: Any, reads: list[_Read]) -> bool:
-    """Whether to answer now: enough bytes, or an error that the client should see."""
-    wanted = min(body.min_bytes, body.max_bytes, broker.settings.fetch_bytes_max)
-    return sum(len(read.records) for read in reads) >= wanted or any(read.code is not Code.NONE for read in reads)
+    """Return True if there are enough bytes to respond, or an error that the client should see."""
+    min_bytes = min(body.min_bytes, body.max_bytes, broker.settings.fetch_bytes_max)
+    return sum(len(read.records) for read in reads) >= min_bytes or any(read.code is not Code.NONE for read in reads)
 
 
 def _fetched(reads: list[_Read]) -> Any:
@@ -235,37 +236,40 @@ def _fetched(reads: list[_Read]) -> Any:
 
 
 async def list_offsets(broker: Broker, request: Request) -> Any:
-    """Earliest, latest, or the first offset not older than a time; others have their turn between two searches."""
+    """Handle ListOffsets: find the earliest offset, the latest, or the first at or after a timestamp.
+
+    The handler yields to the event loop before each search by timestamp.
+    """
     topics = []
     for topic in request.body.topics:
         partitions = []
-        for each in topic.partitions:
-            if each.timestamp >= 0:
+        for requested in topic.partitions:
+            if requested.timestamp >= 0:
                 await asyncio.sleep(0)
-            partitions.append(_list_one(broker, topic.name, each))
+            partitions.append(_list_one(broker, topic.name, requested))
         topics.append(ListOffsetsResponse.ListOffsetsTopicResponse(name=topic.name, partitions=partitions))
     return ListOffsetsResponse(topics=topics)
 
 
-def _list_one(broker: Broker, topic: str, wanted: Any) -> Any:
+def _list_one(broker: Broker, topic: str, requested: Any) -> Any:
     code, offset, timestamp_ms = Code.NONE, -1, -1
     try:
-        partition = broker.store.partition(topic, wanted.partition_index)
-        if wanted.timestamp == _LATEST:
+        partition = broker.store.partition(topic, requested.partition_index)
+        if requested.timestamp == _LATEST:
             offset = partition.synced_offset
-        elif wanted.timestamp == _EARLIEST:
+        elif requested.timestamp == _EARLIEST:
             offset = partition.log_start_offset
-        elif wanted.timestamp < 0:
+        elif requested.timestamp < 0:
             code = Code.UNSUPPORTED_VERSION
         else:
-            offset, timestamp_ms = partition.offset_at(wanted.timestamp) or (-1, -1)
+            offset, timestamp_ms = partition.offset_at(requested.timestamp) or (-1, -1)
     except ProtocolError as error:
         code = error.code
     except (OSError, DecodeError) as error:
-        _LOG.error("search of %s-%d by time failed: %s", topic, wanted.partition_index, error)
+        _LOG.error("search of %s-%d by time failed: %s", topic, requested.partition_index, error)
         code = Code.KAFKA_STORAGE_ERROR
     return ListOffsetsResponse.ListOffsetsTopicResponse.ListOffsetsPartitionResponse(
-        partition_index=wanted.partition_index,
+        partition_index=requested.partition_index,
         error_code=code,
         timestamp=timestamp_ms,
         offset=offset,

@@ -1,8 +1,10 @@
-"""Requests that change topics: create, delete, partitions, settings, DeleteRecords.
+"""Handlers for topic administration: create and delete topics, add partitions, change settings, delete records.
 
-**Delivery**: each change is durable in the catalog before it is answered; one topic's error changes nothing of it.
-**Bounds**: partitions_max partitions of all topics together. Changes wait for the disk: between two of a request others
-have their turn.
+Guarantees: each change is durable in the catalog before it is acknowledged. A rejected change leaves its topic as it
+was.
+
+Limits: all topics together have at most partitions_max partitions. Each change blocks on the disk, so handlers yield to
+the event loop between changes.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ _LISTS = {"cleanup.policy": "delete"}
 
 
 async def _attempt(change: Callable[[], object]) -> tuple[Code, str | None]:
-    """Do one change, when others had their turn; the code and message for the client."""
+    """Yield to the event loop, then run `change`. Return the error code and message for the client."""
     await asyncio.sleep(0)
     try:
         change()
@@ -58,7 +60,7 @@ async def _attempt(change: Callable[[], object]) -> tuple[Code, str | None]:
 
 
 async def create_topics(broker: Broker, request: Request) -> Any:
-    """Create topics, or with validate_only say whether they could be."""
+    """Handle CreateTopics. With validate_only, only check whether the topics could be created."""
     results = []
     for topic in request.body.topics:
         code, message = await _attempt(partial(_create, broker, topic, validate_only=request.body.validate_only))
@@ -70,7 +72,7 @@ async def create_topics(broker: Broker, request: Request) -> Any:
 
 def _create(broker: Broker, topic: Any, *, validate_only: bool) -> None:
     partitions = _partitions_wanted(broker, topic)
-    configs = {each.name: each.value for each in topic.configs}
+    configs = {config.name: config.value for config in topic.configs}
     if validate_only:
         broker.store.check_topic(topic.name, partitions, configs)
     else:
@@ -78,11 +80,13 @@ def _create(broker: Broker, topic: Any, *, validate_only: bool) -> None:
 
 
 def _partitions_wanted(broker: Broker, topic: Any) -> int:
-    """Number of partitions asked for, by number or by assignment; there is one node, so one replica."""
+    """Return the partition count that was requested, directly or by assignment. Only one replica is possible."""
     if topic.assignments:
-        if any(each.broker_ids != [NODE_ID] for each in topic.assignments):
+        if any(assignment.broker_ids != [NODE_ID] for assignment in topic.assignments):
             raise ProtocolError(Code.INVALID_REPLICA_ASSIGNMENT, f"the only node is {NODE_ID}; assign partitions to it")
-        if sorted(each.partition_index for each in topic.assignments) != list(range(len(topic.assignments))):
+        if sorted(assignment.partition_index for assignment in topic.assignments) != list(
+            range(len(topic.assignments))
+        ):
             raise ProtocolError(Code.INVALID_REPLICA_ASSIGNMENT, "assign partitions 0, 1, 2 ... without a gap")
         return len(topic.assignments)
     if topic.replication_factor not in {-1, 1}:
@@ -92,7 +96,7 @@ def _partitions_wanted(broker: Broker, topic: Any) -> int:
 
 
 async def delete_topics(broker: Broker, request: Request) -> Any:
-    """Delete topics with their records and their groups' offsets."""
+    """Handle DeleteTopics, which also deletes the topics' records and committed offsets."""
     results = []
     for name in request.body.topic_names:
         code, message = await _attempt(partial(broker.store.delete_topic, name))
@@ -101,7 +105,7 @@ async def delete_topics(broker: Broker, request: Request) -> Any:
 
 
 async def create_partitions(broker: Broker, request: Request) -> Any:
-    """Raise the number of partitions of topics."""
+    """Handle CreatePartitions, which increases the partition count of topics."""
     change = broker.store.check_more_partitions if request.body.validate_only else broker.store.create_partitions
     results = []
     for topic in request.body.topics:
@@ -114,31 +118,31 @@ async def create_partitions(broker: Broker, request: Request) -> Any:
 
 
 async def delete_records(broker: Broker, request: Request) -> Any:
-    """Move log starts; whole segments below go at once."""
+    """Handle DeleteRecords: advance log start offsets, and delete the segments that lie entirely below them."""
     topics = []
     for topic in request.body.topics:
-        partitions = [await _delete_records_one(broker, topic.name, each) for each in topic.partitions]
+        partitions = [await _delete_records_one(broker, topic.name, requested) for requested in topic.partitions]
         topics.append(DeleteRecordsResponse.DeleteRecordsTopicResult(name=topic.name, partitions=partitions))
     return DeleteRecordsResponse(topics=topics)
 
 
-async def _delete_records_one(broker: Broker, topic: str, wanted: Any) -> Any:
-    low = -1
+async def _delete_records_one(broker: Broker, topic: str, requested: Any) -> Any:
+    low_watermark = -1
 
     def delete() -> None:
-        nonlocal low
-        low = broker.store.delete_records(topic, wanted.partition_index, wanted.offset)
+        nonlocal low_watermark
+        low_watermark = broker.store.delete_records(topic, requested.partition_index, requested.offset)
 
     code, _ = await _attempt(delete)
     return DeleteRecordsResponse.DeleteRecordsTopicResult.DeleteRecordsPartitionResult(
-        partition_index=wanted.partition_index, low_watermark=low, error_code=code
+        partition_index=requested.partition_index, low_watermark=low_watermark, error_code=code
     )
 
 
 def describe_configs(broker: Broker, request: Request) -> Any:
-    """Settings of topics and of this node, with where each value comes from."""
-    resources = {(each.resource_type, each.resource_name): each for each in request.body.resources}
-    return DescribeConfigsResponse(results=[_describe(broker, each) for each in resources.values()])
+    """Handle DescribeConfigs, which returns the settings of topics or of this node with the source of each value."""
+    resources = {(resource.resource_type, resource.resource_name): resource for resource in request.body.resources}
+    return DescribeConfigsResponse(results=[_describe(broker, resource) for resource in resources.values()])
 
 
 def _describe(broker: Broker, resource: Any) -> Any:
@@ -155,7 +159,7 @@ def _describe(broker: Broker, resource: Any) -> Any:
         values = {name: (value, _SOURCE_BROKER) for name, value in _broker_configs(broker).items()}
     else:
         code, message = Code.INVALID_REQUEST, "only topics and this node have settings here"
-    wanted = resource.configuration_keys
+    requested_keys = resource.configuration_keys
     return DescribeConfigsResponse.DescribeConfigsResult(
         error_code=code,
         error_message=message,
@@ -173,7 +177,7 @@ def _describe(broker: Broker, resource: Any) -> Any:
                 documentation=None,
             )
             for name, (value, source) in sorted(values.items())
-            if wanted is None or name in wanted
+            if requested_keys is None or name in requested_keys
         ],
     )
 
@@ -196,7 +200,7 @@ def _broker_configs(broker: Broker) -> dict[str, str]:
 
 
 async def incremental_alter_configs(broker: Broker, request: Request) -> Any:
-    """Set or delete settings of topics."""
+    """Handle IncrementalAlterConfigs, which changes individual topic settings."""
     responses = []
     for resource in request.body.resources:
         change = _alter(broker, resource, validate_only=request.body.validate_only)
@@ -212,7 +216,7 @@ async def incremental_alter_configs(broker: Broker, request: Request) -> Any:
 
 
 def _changed(value: str | None, change: Any) -> str | None:
-    """The setting's new value, None for its default."""
+    """Return the setting's new value, or None to use its default."""
     if change.config_operation == _SET:
         return str(change.value) if change.value is not None else None
     if change.config_operation == _DELETE:
@@ -220,16 +224,18 @@ def _changed(value: str | None, change: Any) -> str | None:
     if change.config_operation not in {_APPEND, _SUBTRACT}:
         raise ProtocolError(Code.INVALID_REQUEST, f"there is no operation {change.config_operation} on settings")
     if change.name not in _LISTS:
-        raise ProtocolError(Code.INVALID_CONFIG, f"{change.name[:100]} is no list; set it")
-    have = [each.strip() for each in (value if value is not None else _LISTS[change.name]).split(",") if each.strip()]
-    given = [each.strip() for each in (change.value or "").split(",") if each.strip()]
+        raise ProtocolError(Code.INVALID_CONFIG, f"{change.name[:100]} is not a list; use the SET operation")
+    current = [
+        item.strip() for item in (value if value is not None else _LISTS[change.name]).split(",") if item.strip()
+    ]
+    operands = [item.strip() for item in (change.value or "").split(",") if item.strip()]
     if change.config_operation == _APPEND:
-        return ",".join(have + [each for each in given if each not in have])
-    return ",".join(each for each in have if each not in given)
+        return ",".join(current + [item for item in operands if item not in current])
+    return ",".join(item for item in current if item not in operands)
 
 
 async def alter_configs(broker: Broker, request: Request) -> Any:
-    """Replace all settings of topics, as older clients do."""
+    """Handle AlterConfigs, with which older clients replace all settings of a topic."""
     responses = []
     for resource in request.body.resources:
         code, message = await _attempt(partial(_replace, broker, resource, validate_only=request.body.validate_only))
@@ -246,7 +252,7 @@ async def alter_configs(broker: Broker, request: Request) -> Any:
 def _replace(broker: Broker, resource: Any, *, validate_only: bool) -> None:
     _check_topic_settings(resource)
     broker.store.topic(resource.resource_name)
-    checked = check_configs({each.name: each.value for each in resource.configs})
+    checked = check_configs({config.name: config.value for config in resource.configs})
     if not validate_only:
         broker.store.set_configs(resource.resource_name, checked)
 
@@ -261,8 +267,8 @@ def _alter(broker: Broker, resource: Any, *, validate_only: bool) -> Callable[[]
     def change() -> None:
         _check_topic_settings(resource)
         configs: dict[str, str | None] = dict(broker.store.topic(resource.resource_name).configs)
-        for each in resource.configs:
-            configs[each.name] = _changed(configs.get(each.name), each)
+        for operation in resource.configs:
+            configs[operation.name] = _changed(configs.get(operation.name), operation)
         checked = check_configs(configs)
         if not validate_only:
             broker.store.set_configs(resource.resource_name, checked)

@@ -48,7 +48,7 @@ def test_silent_devices_come_first_then_those_with_a_problem(stack: Path, capsys
     lines = capsys.readouterr().out.splitlines()
     assert lines[0].split() == ["DEVICE", "SEEN", "ROWS", "READINGS", "TROUBLE"]
     assert [line.split()[0] for line in lines[2:]] == ["attic", "shed", "cellar", "imported"]
-    assert lines[2].endswith("silent: usually heard every 10 s")
+    assert lines[2].endswith("silent: usually seen every 10 s")
     assert "6 min ago" in lines[2]
     assert lines[3].endswith("disk full")
     assert _run("--dir", str(stack), "--json") == 0

@@ -154,7 +154,7 @@ def test_troubles_come_worst_first() -> None:
     document: dict[str, Any] = {
         "at": 61.0, "processes": [], "bridges": [], "functions": [], "workers": [], "brokers": [],
         "devices": {"devices": [device], "silent": 1},
-        "problems": ["device a is silent: it was heard 60 s ago", "worker is down: process 7 is gone"],
+        "problems": ["device a is silent: it was last seen 60 s ago", "worker is down: process 7 is gone"],
     }  # fmt: skip
     assert [(one["level"], one["title"]) for one in needs_of(document)] == [
         ("bad", "worker is down"), ("warn", "device a is silent"),

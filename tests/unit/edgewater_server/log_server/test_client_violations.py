@@ -38,7 +38,7 @@ def test_the_alarm_ends_by_itself() -> None:
     complaints.add(Kind.REFUSED, 0)
     complaints.add(Kind.REFUSED, 30)
     complaints.add(Kind.STALLED, 30)
-    assert complaints.alarm(31).startswith("clients: 2 connections beyond connections_max refused, 1 connections of")
+    assert complaints.alarm(31).startswith("clients: 2 connections rejected at connections_max, 1 stalled connection ")
     assert complaints.alarm(30 + WINDOW_S) == ""
     complaints.add(Kind.REFUSED, 200)
-    assert "1 connections beyond" in complaints.alarm(200)
+    assert "1 connection rejected at" in complaints.alarm(200)

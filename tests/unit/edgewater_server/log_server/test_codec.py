@@ -105,5 +105,5 @@ def test_requests_cut_off_anywhere_are_refused_or_harmless() -> None:
 def test_a_number_without_end_is_refused_at_once() -> None:
     """A flexible request full of continuation bits does not occupy the decoder."""
     head = bytes(frame(MetadataRequest(topics=None, version=12), 12)[:17])
-    with pytest.raises(DecodeError, match="does not end"):
+    with pytest.raises(DecodeError, match="varint that is too long"):
         decode_request(memoryview(head + b"\xff" * 1_000_000))

@@ -149,7 +149,7 @@ def test_what_cannot_be_decoded_stays(tmp_path: Path, monkeypatch: pytest.Monkey
             raise MissingCodecError("not here")
 
         with monkeypatch.context() as patched:
-            patched.setattr(compression, "_arrow", missing)
+            patched.setattr("edgewater_server.log_server.compression._arrow", missing)
             world.look()
             assert world.upkeep.counts.batches_undecodable == 1
             world.clock.ms += 10
@@ -263,7 +263,7 @@ def test_without_room_for_a_copy_nothing_is_begun(tmp_path: Path, monkeypatch: p
         with monkeypatch.context() as patched:
             patched.setattr(shutil, "disk_usage", lambda _: usage)
             world.look()
-        assert "bytes of room are needed and 1000 are free" in world.upkeep.alarms[0]
+        assert "bytes of disk space are needed and 1000 are free" in world.upkeep.alarms[0]
         assert read_all(world.partition) == before
         world.look()
         assert world.upkeep.alarms == []

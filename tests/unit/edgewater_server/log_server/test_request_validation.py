@@ -50,7 +50,7 @@ def test_what_fits_is_taken() -> None:
         (PLAN, struct.pack(">ih", 1, -1), "length of -1"),
         (PLAN, b"\0\0", "2 do"),
         # Compact numbers, counts and tagged fields lie too.
-        (COMPACT, b"\xff\xff\xff\xff\xff\xff", "does not end"),
+        (COMPACT, b"\xff\xff\xff\xff\xff\xff", "varint that is too long"),
         (COMPACT, b"\xff\xff\xff\xff\x07", "more than 50000 elements"),
         (COMPACT, b"\x00", "length of -1"),
         (COMPACT, b"\x01\x7f", "ends early"),

@@ -203,7 +203,11 @@ def test_settings_of_a_topic_count_at_once(tmp_path: Path) -> None:
 
 def test_one_process_per_directory(tmp_path: Path) -> None:
     """A second one is told who holds it, and what to do."""
-    with store_in(tmp_path), pytest.raises(StopError, match=r"in use by process \d+; end that one"), store_in(tmp_path):
+    with (
+        store_in(tmp_path),
+        pytest.raises(StopError, match=r"in use by process \d+; stop that process"),
+        store_in(tmp_path),
+    ):
         pass
 
 
@@ -232,7 +236,7 @@ def test_a_full_disk_under_the_catalog(tmp_path: Path) -> None:
 
         with pytest.raises(sqlite3.OperationalError, match="full"):
             make_many()
-        assert any("catalog.sqlite takes no changes" in each for each in store.failures)
+        assert any("catalog.sqlite cannot be written" in each for each in store.failures)
         assert not connection.in_transaction
         made = set(store.topics)
         store.append("t", 0, make_batch([b"x"]), 0)

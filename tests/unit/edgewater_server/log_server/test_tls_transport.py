@@ -177,7 +177,7 @@ def test_a_device_is_refused(ca: Authority, gate: Gate, tmp_path: Path, caplog: 
     client.connect()
     assert client.wire.closed
     assert client.echo.transport is None
-    assert "10.0.0.7:5 closed: its certificate is that of 'pump'; the log takes services" in caplog.text
+    assert "10.0.0.7:5 closed: its certificate is that of 'pump'; the log accepts only services" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ def test_plain_text_is_refused(gate: Gate, caplog: pytest.LogCaptureFixture) -> 
     client = Client(gate, None)
     client.send(bytes.fromhex("0000000a001200000000"))
     assert client.wire.closed
-    assert "is no TLS; give it an identity" in caplog.text
+    assert "is not TLS; the client needs a certificate" in caplog.text
 
 
 def test_a_half_open_handshake_gives_its_place_to_who_needs_it(
@@ -227,7 +227,7 @@ def test_a_half_open_handshake_gives_its_place_to_who_needs_it(
     assert [each.wire.closed for each in silent] == [True, False]
     client.connect()
     assert client.ask(b"hello") == b"hello"
-    assert "others needed the place" in caplog.text
+    assert "handshake was evicted" in caplog.text
 
 
 def test_a_half_open_handshake_ends(gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:

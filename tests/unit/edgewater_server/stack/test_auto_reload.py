@@ -119,7 +119,7 @@ def test_function_file_that_fails_to_load_is_reported_and_does_not_hold_up_anoth
     one = world.watch("saved_one.py", FUNCTION.format(1), "agent", checked=True)
     other = world.watch("saved_other.py", FUNCTION.format(1), "agent", checked=True)
     one.write_text("x = 1 / 0\n")
-    world.wait("saved_one.py:1: ZeroDivisionError: division by zero; the version before goes on")
+    world.wait("saved_one.py:1: ZeroDivisionError: division by zero; the previous version stays active")
     assert world.supervisor.restarted == []
     other.write_text(FUNCTION.format(2))
     world.wait("saved_other.py was saved, and is loaded again")
@@ -134,14 +134,14 @@ def test_deleted_files_are_still_loaded_and_restoring_one_restarts_nothing(world
     settings = world.watch("plant.toml", ALARM.format("hot") + MAPPING.format("house"))
     for path in (function, job, settings):
         path.unlink()
-        world.wait(f"{path} does not exist; the version before goes on")
+        world.wait(f"{path} does not exist; the previous version stays active")
     assert world.measure(function) == 1
     assert may_have_app(str(function))
     assert world.table(job) == "first"
     assert [*Rules(settings).alarms] == ["hot"]
     assert [mapping.name for mapping in load_mappings(settings)] == ["house"]
     job.write_text(JOB.format("first"))
-    world.wait("saved_job.py was saved, and is again as it runs")
+    world.wait("saved_job.py was saved, and matches the running version again")
     assert world.supervisor.restarted == []
     assert len(world.files.warnings) == 2
 
@@ -183,7 +183,7 @@ def test_job_that_passes_its_check_but_keeps_failing_is_rolled_back_to_the_last_
     world.wait("loaded again")
     assert world.table(job) == "third"
     world.supervisor.services["job"].failure = "ended with exit status 1: no such column"
-    world.wait("cannot be loaded: job ended with exit status 1: no such column; the version before goes on")
+    world.wait("cannot be loaded: job ended with exit status 1: no such column; the previous version stays active")
     assert world.table(job) == "second"
     assert world.supervisor.restarted == ["job"] * 3
 
@@ -198,7 +198,7 @@ def test_function_that_the_agent_rejects_is_rolled_back_but_not_for_another_file
     path.write_text(FUNCTION.format(3))
     world.wait("loaded again")
     world.supervisor.functions = [other, {"name": str(path), "last_error": "OSError: port busy"}]
-    world.wait("cannot be loaded: OSError: port busy; the version before goes on")
+    world.wait("cannot be loaded: OSError: port busy; the previous version stays active")
     assert world.measure(path) == 2
 
 

@@ -47,7 +47,7 @@ class World:
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
     """Back-off is short; every child is ended."""
-    monkeypatch.setattr(supervisor_module, "_BACKOFF", Backoff(0.01, 0.02))
+    monkeypatch.setattr("edgewater_server.stack.supervisor._BACKOFF", Backoff(0.01, 0.02))
     found = World(tmp_path)
     with found.supervisor:
         yield found
@@ -67,7 +67,7 @@ def test_a_killed_child_is_started_again_and_both_are_told(world: World) -> None
 
 def test_what_takes_longer_than_a_moment_is_told(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """With what the part itself waits for, where it says so."""
-    monkeypatch.setattr(supervisor_module, "MOMENT_S", 0.2)
+    monkeypatch.setattr("edgewater_server.stack.supervisor.MOMENT_S", 0.2)
     # Each is ready once the wait has been reported.
     world.supervisor.start(world.service("slow"))
     world.supervisor.wait_ready("slow", DEADLINE_S, lambda _status: world.told)
@@ -121,9 +121,9 @@ def test_one_that_is_ready_and_dies_over_and_over_ends_it(world: World) -> None:
 def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it_recovers(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, when: str
 ) -> None:
-    monkeypatch.setattr(supervisor_module, "_SLOW_BACKOFF", Backoff(0.01, 0.02))
-    monkeypatch.setattr(supervisor_module, "RAPID_ENDS_MAX", 3)
-    monkeypatch.setattr(supervisor_module, "RAN_WELL_S", float("inf"))
+    monkeypatch.setattr("edgewater_server.stack.supervisor._SLOW_BACKOFF", Backoff(0.01, 0.02))
+    monkeypatch.setattr("edgewater_server.stack.supervisor.RAPID_ENDS_MAX", 3)
+    monkeypatch.setattr("edgewater_server.stack.supervisor.RAN_WELL_S", float("inf"))
     fixed = tmp_path / "fixed"
     fail = f"import os; os.path.exists({str(fixed)!r}) or sys.exit('edgewater: mqtt://me:sesame@hub refuses')"
     code = {"first": fail} if when == "first" else {"then": f"{fail}; {_STAY}"}
@@ -142,7 +142,7 @@ def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it
     fixed.touch()
     restarts = service.restarts
     until(lambda: (world.supervisor.check(), service.restarts > restarts or world.supervisor.status("extra"))[1])
-    monkeypatch.setattr(supervisor_module, "RAN_WELL_S", 0.0)
+    monkeypatch.setattr("edgewater_server.stack.supervisor.RAN_WELL_S", 0.0)
     until(lambda: (world.supervisor.check(), not service.failure)[1], what="the recovery")
     assert "extra runs again" in world.told[-1]
     assert problems() == []
@@ -197,7 +197,7 @@ def test_a_second_interrupt_kills_what_is_left(world: World, monkeypatch: pytest
 
 def test_a_long_log_is_put_aside_and_its_writer_goes_on(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """One older file is kept."""
-    monkeypatch.setattr(supervisor_module, "LOG_BYTES_MAX", 100)
+    monkeypatch.setattr("edgewater_server.stack.supervisor.LOG_BYTES_MAX", 100)
     world.supervisor.start(world.service("part", "[print('x' * 99, flush=True) for _ in range(2)]; " + _STAY))
     world.supervisor.wait_ready("part", DEADLINE_S)
     path = world.supervisor.log_path("part")

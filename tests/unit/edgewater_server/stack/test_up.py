@@ -217,8 +217,8 @@ def test_what_up_decides_itself_is_said_and_no_error(tmp_path: Path) -> None:
     config = tmp_path / "c.toml"
     config.write_text("[bridge]\nname = 'b'\n[kafka]\n")
     assert Configuration(config).check() == [
-        f"{config}:2 [bridge] name is not followed: `edgewater up` decides this itself",
-        f"{config}:3 [kafka]: `edgewater up` runs none; this section is for others",
+        f"{config}:2 [bridge] name is ignored: `edgewater up` decides this itself",
+        f"{config}:3 [kafka]: `edgewater up` does not run this server and ignores the section",
     ]
 
 

@@ -77,9 +77,9 @@ def test_a_cluster_that_is_well() -> None:
 @pytest.mark.parametrize(
     ("changed", "said"),
     [
-        ({"partitions": [partition(0, in_sync=(1, 2))]}, "1 partitions are under-replicated (edgewater.batches/0)"),
-        ({"partitions": [partition(0, in_sync=(1,))]}, "take no writes"),
-        ({"partitions": [partition(0, leader=-1, in_sync=())]}, "1 partitions have no leader"),
+        ({"partitions": [partition(0, in_sync=(1, 2))]}, "1 partition is under-replicated (edgewater.batches/0)"),
+        ({"partitions": [partition(0, in_sync=(1,))]}, "1 partition rejects writes"),
+        ({"partitions": [partition(0, leader=-1, in_sync=())]}, "1 partition has no leader"),
         ({"quorum": Quorum(-1, 7, 1, (voter(1), voter(2)))}, "the quorum has no leader"),
         ({"quorum": Quorum(1, 7, 1, (voter(1), voter(2, VOTER_LATE_S + 1)))}, "voter 2 of the quorum does not follow"),
         ({"quorum": Quorum(1, 7, 1, (voter(1), voter(2, None)))}, "1 of 2 do, 2 are needed"),
@@ -117,7 +117,7 @@ def test_the_embedded_log_and_a_new_cluster() -> None:
     assert document["problems"] == []
     text = "\n".join(lines(document, now_s=NOW_S))
     assert "no quorum: the embedded log is one node" in text
-    assert "the first bridge makes them" in text
+    assert "the first bridge creates them" in text
     assert "no group of bridges" in text
 
 

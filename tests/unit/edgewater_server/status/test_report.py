@@ -65,7 +65,7 @@ def _with_devices(**fields: Any) -> dict[str, Mapping[str, Any]]:
     ("files", "problem"),
     [
         (_with_devices(silent=True, usual_s=10.0),
-         "device pi5 is silent: it was heard 5 min ago, and usually every 10 s"),
+         "device pi5 is silent: it was last seen 5 min ago, and usually sends every 10 s"),
         (_with_devices(problem="function pump: OSError (pump.py:3)"),
          "device pi5 has a problem: function pump: OSError (pump.py:3)"),
         (_with_devices(problem="function pump: OSError (pump.py:3)", ended=True), None),
@@ -162,7 +162,7 @@ def test_with_a_full_disk_it_is_the_disk_that_is_named() -> None:
     stale = _document(files)["problems"]
     assert stale[0] == "up is stale: process 1 wrote no status for 60 s"
     (problem,) = observe(replace(_observed(files), free_bytes=4096), None)["problems"]
-    assert problem.startswith("the disk of data/run is full (4,096 bytes free): no part can write how it is")
+    assert problem.startswith("the disk of data/run is full (4,096 bytes free): services cannot write their status")
     assert observe(replace(_observed(_files()), free_bytes=0), None)["ok"]
 
 
@@ -176,7 +176,7 @@ def test_nothing_runs_after_the_end_or_the_death_of_up() -> None:
     files = _files()
     everyone = tuple(files)
     killed = _document(files, dead=everyone)
-    assert killed["problems"] == ["nothing runs in data: `edgewater up` is gone without a word (process 1)"]
+    assert killed["problems"] == ["nothing runs in data: `edgewater up` exited unexpectedly (process 1)"]
     ended = _document({**files, "up": {**files["up"], "state": "stopped"}}, dead=everyone)
     assert ended["problems"] == ["nothing runs in data: `edgewater up` was stopped"]
     assert {one["state"] for one in ended["processes"]} == {"stopped"}
