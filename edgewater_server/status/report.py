@@ -1,7 +1,7 @@
 """Build the status report that `edgewater status --json` prints, from the services' status files.
 
     {"directory", "at", "ok", "problems", "stack", "processes", "brokers", "bridges", "workers", "functions", "lake",
-     "alarms", "alarms_open", "devices", "warnings"}
+     "alarms", "alarms_open", "devices", "upkeep", "warnings"}
 
 This module reads no files and no clock. Times are Unix seconds, rates are per second, sizes are bytes, and unknown
 values are null. The services' own counters are only indicative; the lake and the log are authoritative.
@@ -62,6 +62,7 @@ def observe(now: Observed, before: Observed | None) -> dict[str, Any]:
         "alarms": _alarms(names, now),
         "alarms_open": as_whole(now.files.get("alarms", {}).get("alarms_open")),
         "devices": device_figures(now),
+        "upkeep": _describe_maintenance(names, now),
     }
     if any(entry["alive"] for entry in processes):
         problems += map(str, troubles_of(document))
@@ -80,6 +81,25 @@ def _stack(stack: File | None, *, running: bool) -> dict[str, Any] | None:
         "bootstrap_servers": as_text(stack.get("bootstrap_servers")),
         "lake": as_text(stack.get("lake")),
     }
+
+
+def _describe_maintenance(names: Iterable[str], observation: Observed) -> dict[str, Any]:
+    """Return the report's `upkeep` section.
+
+    `log_kept_from` maps each partition of the log to [first retained offset, who or what retains it]. Only the worker
+    that is elected for maintenance trims the log, so the mapping is empty until such a worker has checked it.
+    """
+    kept_from: dict[str, list[int | str]] = {}
+    for name in names:
+        upkeep = observation.files[name].get("upkeep")
+        if not observation.alive.get(name) or not isinstance(upkeep, dict) or not upkeep.get("elected"):
+            continue
+        partitions = upkeep.get("log_kept_from")
+        for partition, entry in partitions.items() if isinstance(partitions, dict) else ():
+            match entry:
+                case [offset, str(reason)] if as_number(offset) is not None:
+                    kept_from[partition] = [as_whole(offset), reason]
+    return {"log_kept_from": kept_from}
 
 
 def _alarms(names: Iterable[str], observation: Observed) -> list[dict[str, Any]]:

@@ -55,7 +55,7 @@ def test_the_json_document_is_one_and_has_no_lake_where_there_is_none(
     document = json.loads(capsys.readouterr().out)
     assert set(document) == {
         "directory", "at", "ok", "problems", "stack", "processes", "brokers", "bridges", "workers", "functions", "lake",
-        "alarms", "alarms_open", "devices", "warnings",
+        "alarms", "alarms_open", "devices", "upkeep", "warnings",
     }  # fmt: skip
     assert "there is no lake" in document["lake"]["error"]
     assert (

@@ -296,3 +296,28 @@ def test_ages_are_short(seconds: float | None, text: str) -> None:
 def test_sizes_have_units(count: float | None, text: str) -> None:
     """As people write them."""
     assert size(count) == text
+
+
+def _maintaining_worker(name: str, kept_from: object, *, elected: bool = True) -> dict[str, Mapping[str, Any]]:
+    return {name: _file(name, 9, rows_landed=0, upkeep={"elected": elected, "log_kept_from": kept_from})}
+
+
+def test_report_names_who_retains_each_log_partition() -> None:
+    kept_from = {"0": [100, "job hot"], "1": [600, "its age"]}
+    report = _document(_files() | _maintaining_worker("worker-a", kept_from))
+    assert report["upkeep"] == {"log_kept_from": kept_from}
+
+
+def test_log_kept_from_ignores_dead_and_formerly_elected_workers() -> None:
+    files = (
+        _files()
+        | _maintaining_worker("worker-a", {"0": [100, "job hot"]})
+        | _maintaining_worker("worker-b", {"0": [7, "outdated"]}, elected=False)
+        | _maintaining_worker("worker-c", {"0": [8, "outdated"]})
+    )
+    assert _document(files, dead=("worker-c",))["upkeep"] == {"log_kept_from": {"0": [100, "job hot"]}}
+
+
+@pytest.mark.parametrize("kept_from", [None, [], {"0": "ab"}, {"0": [1]}, {"0": [1, 2]}, {"0": [float("nan"), "job"]}])
+def test_log_kept_from_is_empty_if_missing_or_malformed(kept_from: object) -> None:
+    assert _document(_files() | _maintaining_worker("worker-a", kept_from))["upkeep"] == {"log_kept_from": {}}
