@@ -21,7 +21,7 @@ from edgewater.system import last_good_files
 from edgewater.system.last_good_files import version_of
 from edgewater_server.alarms.config import Rules
 from edgewater_server.gateway.call_rules import read_rules
-from edgewater_server.stack import auto_reload, watched_files
+from edgewater_server.stack import watched_files
 from edgewater_server.stack.auto_reload import SavedFiles
 from edgewater_server.stack.configuration import Configuration
 from edgewater_server.stack.settings_check import check_file
@@ -105,8 +105,9 @@ class World:
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
-    for name in ("LOOK_S", "RETRY_S", "RAN_WELL_S"):
-        monkeypatch.setattr(auto_reload, name, 0.0)
+    monkeypatch.setattr("edgewater_server.stack.auto_reload.LOOK_S", 0.0)
+    monkeypatch.setattr("edgewater_server.stack.auto_reload.RETRY_S", 0.0)
+    monkeypatch.setattr("edgewater_server.stack.auto_reload.RAN_WELL_S", 0.0)
     monkeypatch.setattr(sys, "path", [*sys.path])
     world = World(tmp_path, monkeypatch)
     yield world

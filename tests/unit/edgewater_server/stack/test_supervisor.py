@@ -14,7 +14,6 @@ import pytest
 from edgewater.errors import StopError
 from edgewater.system.backoff import Backoff
 from edgewater.system.status_file import StatusFile
-from edgewater_server.stack import supervisor as supervisor_module
 from edgewater_server.stack.supervisor import RAPID_ENDS_MAX, Service, Supervisor
 from edgewater_server.status.reader import look
 from edgewater_server.status.report import observe

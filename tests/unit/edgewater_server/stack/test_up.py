@@ -290,12 +290,12 @@ def test_troubles_are_told_while_it_runs(tmp_path: Path, monkeypatch: pytest.Mon
     up = Up(UpOptions(directory=tmp_path), io.StringIO())
     told: list[bool] = []
 
-    def new(_now_s: float, *, troubles: bool) -> list[str]:
+    def poll(_self: object, _now_s: float, *, troubles: bool) -> list[str]:
         told.append(troubles)
         return []
 
     monkeypatch.setattr(up, "_write_status", lambda: None)
-    monkeypatch.setattr(up._news, "new", new)
+    monkeypatch.setattr("edgewater_server.stack.live_alerts.News.new", poll)
     for state in ("starting", "running", "stopping"):
         up._state, up._status_at_s = state, 0.0
         up._checked()
