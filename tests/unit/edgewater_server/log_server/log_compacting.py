@@ -1,7 +1,4 @@
-"""Compaction run by hand for tests: a store in a directory, a clock of its own, one look at a time.
-
-**Delivery** and **Bounds**: test data.
-"""
+"""Test helpers for running compaction step by step on a real store with a fake clock."""
 
 from __future__ import annotations
 
@@ -29,33 +26,30 @@ Kept = dict[int, tuple[bytes | None, bytes | None]]
 
 
 class Clock:
-    """A clock that stands until it is moved."""
+    """A clock that advances only when the test moves it."""
 
     def __init__(self) -> None:
         self.ms = 1_000_000
 
     def time_us(self) -> int:
-        """Microseconds since 1970."""
         return self.ms * 1000
 
     def monotonic_s(self) -> float:
-        """Seconds."""
         return self.ms / 1000
 
 
 class World:
-    """A store with one topic `t` of one partition, and its upkeep."""
+    """A store with a single-partition topic `t`, and its maintenance."""
 
     def __init__(self, store: Store, upkeep: Upkeep, loop: asyncio.AbstractEventLoop, clock: Clock) -> None:
         self.store, self.upkeep, self.loop, self.clock = store, upkeep, loop, clock
 
     @property
     def partition(self) -> Partition:
-        """The partition."""
         return self.store.topics["t"].partitions[0]
 
     def put(self, *records: tuple[bytes | None, bytes | None], attributes: int = 0, producer: int = -1) -> int:
-        """Append one batch of (key, value), synced; its first offset."""
+        """Append and sync one batch of (key, value) pairs, and return its first offset."""
         keys, values = zip(*records, strict=True)
         sequence = self.partition.next_offset if producer >= 0 else -1
         times = [self.clock.ms] * len(values)
@@ -73,20 +67,20 @@ class World:
         return appended.base_offset
 
     def roll(self) -> None:
-        """Finish the last segment, so that it may be compacted."""
+        """Close the active segment, so that it can be compacted."""
         self.partition.roll()
         sync(self.partition)
         sync(self.partition)
 
     def look(self) -> None:
-        """One look of the upkeep."""
+        """Run maintenance once."""
         self.loop.run_until_complete(self.upkeep.look())
         sync(self.partition)
 
 
 @contextmanager
 def world_in(directory: Path, configs: dict[str, str] | None = None, **settings: object) -> Iterator[World]:
-    """A store in `directory`; the topic is made where it does not exist."""
+    """Open a store in `directory`, creating the topic if needed."""
     loop, clock = asyncio.new_event_loop(), Clock()
     durability = Durability(loop)
     known = LogSettings(dir=directory, **{"compaction_bytes_per_s": 1 << 40, **settings})  # type: ignore[arg-type]
@@ -105,7 +99,7 @@ def world_in(directory: Path, configs: dict[str, str] | None = None, **settings:
 
 
 def read_all(partition: Partition, start: int = 0) -> Kept:
-    """Every record from `start` on as a reader meets them; asserts that batches come in order and never twice."""
+    """Read all records from `start`, asserting that batches arrive in order and only once."""
     found: Kept = {}
     offset = max(start, partition.log_start_offset)
     while offset < partition.synced_offset:
@@ -127,7 +121,7 @@ def read_all(partition: Partition, start: int = 0) -> Kept:
 
 
 def _value(batch: bytes, compression: int, record: object) -> bytes:
-    """The value of a record of `make_batch`: what is between its key and the last byte (no headers)."""
+    """Extract the value of a record built by `make_batch`, which has no headers."""
     payload = unpack(compression, batch[HEADER_BYTES:], 1 << 24)
     text = payload[record.start : record.end - 1]  # type: ignore[attr-defined]
     return text.rsplit(b"|", 1)[-1]

@@ -1,7 +1,4 @@
-"""Record batches for the tests of the embedded log, made without any client library.
-
-**Delivery** and **Bounds**: test data.
-"""
+"""Test helpers that build record batches without a Kafka client library."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ __all__ = ["make_batch", "make_partition", "sync", "zigzag"]
 
 
 def zigzag(value: int) -> bytes:
-    """A zigzag varint."""
+    """Encode a zigzag varint."""
     value = (value << 1) ^ (value >> 63)
     out = bytearray()
     while value > 0x7F:
@@ -48,7 +45,7 @@ def make_batch(
     base_offset: int = 0,
     keys: Sequence[bytes | None] | None = None,
 ) -> bytes:
-    """One intact batch of format 2, one record per value (None: a tombstone), compressed as its attributes say."""
+    """Build a valid format 2 batch with one record per value (None is a tombstone), compressed per its attributes."""
     times = timestamps or [1000] * max(1, len(values))
     names = keys or [None] * len(values)
     records = b"".join(
@@ -64,12 +61,12 @@ def make_batch(
 
 
 def make_partition(directory: Path, *, segment_bytes: int = 1 << 20, log_start_offset: int = 0) -> Partition:
-    """A partition in `directory`, opened as the store would."""
+    """Open a partition in `directory` as the store would."""
     return Partition(directory, "t", 0, log_start_offset=log_start_offset, segment_bytes=segment_bytes, usage=Usage())
 
 
 def sync(partition: Partition, error: OSError | None = None) -> SyncJob | None:
-    """One round of syncs for the partition, without the disk."""
+    """Complete one sync round for the partition, without syncing to disk."""
     job = partition.begin_sync()
     if job is not None:
         partition.finish_sync(job, error)

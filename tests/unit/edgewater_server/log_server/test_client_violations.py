@@ -1,12 +1,11 @@
-"""Complaints: every event is counted, few are logged, one alarm tells of the last minute."""
+"""Tests for counting, rate-limited logging and alerting of client protocol violations."""
 
 from __future__ import annotations
 
 from edgewater_server.log_server.client_violations import LOGGED_MAX, WINDOW_S, Complaints, Kind
 
 
-def test_a_flood_is_counted_and_not_logged() -> None:
-    """The first few of a window are logged, then one line for the rest when it is over."""
+def test_flood_of_violations_is_counted_but_logged_only_up_to_the_limit() -> None:
     complaints = Complaints()
     logged = sum(complaints.add(Kind.MALFORMED, second / 100) for second in range(1000))
     assert logged == LOGGED_MAX
@@ -17,8 +16,7 @@ def test_a_flood_is_counted_and_not_logged() -> None:
     assert complaints.add(Kind.MALFORMED, WINDOW_S), "a new window logs again"
 
 
-def test_kinds_are_counted_apart() -> None:
-    """Each under the name that the status has."""
+def test_each_violation_kind_has_its_own_counter() -> None:
     complaints = Complaints()
     for kind in Kind:
         assert complaints.add(kind, 0)
@@ -31,8 +29,7 @@ def test_kinds_are_counted_apart() -> None:
     )  # fmt: skip
 
 
-def test_the_alarm_ends_by_itself() -> None:
-    """One sentence for all kinds; a minute after the last event there is none, and the next begins at one."""
+def test_alert_summarizes_recent_violations_and_clears_after_the_window() -> None:
     complaints = Complaints()
     assert complaints.alarm(0) == ""
     complaints.add(Kind.REFUSED, 0)

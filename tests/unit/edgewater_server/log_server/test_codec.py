@@ -1,4 +1,4 @@
-"""The protocol's messages: requests decode, responses encode in every advertised version; the library still fits."""
+"""Tests for decoding requests and encoding responses, which also check compatibility with kafka-python."""
 
 from __future__ import annotations
 
@@ -23,20 +23,19 @@ from edgewater_server.log_server.handlers import HANDLERS
 
 
 def frame(message: Any, version: int) -> memoryview:
-    """A request's frame as a client sends it."""
+    """Encode a request as a client sends it."""
     message.API_VERSION = version
     message.with_header(77, "tester")
     return memoryview(bytes(message.encode(header=True)))
 
 
 def response_class(key: int) -> Any:
-    """The response's class for an api key."""
+    """Return the response class for an API key."""
     return getattr(codec, SUPPORTED[key][0].__name__.replace("Request", "Response"))
 
 
 @pytest.mark.parametrize("key", sorted(SUPPORTED))
-def test_every_version_round_trips(key: int) -> None:
-    """An empty request of each version is decoded, and an empty response encoded and read back by the client."""
+def test_every_supported_version_round_trips(key: int) -> None:
     request_class, least, most = SUPPORTED[key]
     for version in range(least, most + 1):
         request = decode_request(frame(request_class(version=version), version), "/host")
@@ -48,12 +47,11 @@ def test_every_version_round_trips(key: int) -> None:
 
 
 def test_every_supported_request_has_a_handler() -> None:
-    """What is advertised is answered, and nothing else is."""
     assert HANDLERS.keys() == SUPPORTED.keys()
 
 
-def test_what_is_advertised() -> None:
-    """No topic ids, transactions or next-generation group protocol; Produce begins at 0 for librdkafka."""
+def test_advertised_versions_exclude_unsupported_features_and_start_produce_at_zero() -> None:
+    """librdkafka needs Produce to start at version 0."""
     versions = {key: (least, most) for key, least, most in codec.advertised()}
     assert versions[0][0] == 0
     assert versions[0][1] < 13
@@ -61,8 +59,7 @@ def test_what_is_advertised() -> None:
     assert not versions.keys() & {24, 25, 26, 28, 68, 69}
 
 
-def test_records_pass_through_untouched() -> None:
-    """The bytes of a produce request's records come out as they went in."""
+def test_decoding_leaves_produce_records_unchanged() -> None:
     topic = ProduceRequest.TopicProduceData
     data = topic.PartitionProduceData(index=3, records=bytes(range(256)))
     message = ProduceRequest(
@@ -74,7 +71,6 @@ def test_records_pass_through_untouched() -> None:
 
 
 def test_a_response_is_encoded_for_the_version_of_its_request() -> None:
-    """A response is built the same for an old and a new version."""
     for version in (0, 5, 12):
         answer = codec.MetadataResponse(brokers=[], cluster_id="c", controller_id=0, topics=[])
         request = Request(3, version, 5, "", "", None)
@@ -83,8 +79,7 @@ def test_a_response_is_encoded_for_the_version_of_its_request() -> None:
         assert found.cluster_id == ("c" if version >= 2 else None)
 
 
-def test_unsupported_requests_are_named() -> None:
-    """An unknown key, a version too high and a version too low carry what an answer needs."""
+def test_unsupported_request_error_carries_the_correlation_id() -> None:
     for message, version in ((ApiVersionsRequest(), 4), (FetchRequest(topics=[]), 12), (ProduceRequest(version=3), 3)):
         data = bytearray(frame(message, version))
         if isinstance(message, ProduceRequest):
@@ -94,16 +89,14 @@ def test_unsupported_requests_are_named() -> None:
         assert caught.value.correlation_id == 77
 
 
-def test_requests_cut_off_anywhere_are_refused_or_harmless() -> None:
-    """No prefix of a request raises anything but DecodeError."""
+def test_truncated_request_raises_only_decode_error() -> None:
     whole = frame(MetadataRequest(topics=None, version=12), 12)
     for length in range(len(whole)):
         with pytest.raises(DecodeError):
             decode_request(whole[:length])
 
 
-def test_a_number_without_end_is_refused_at_once() -> None:
-    """A flexible request full of continuation bits does not occupy the decoder."""
+def test_endless_varint_is_rejected() -> None:
     head = bytes(frame(MetadataRequest(topics=None, version=12), 12)[:17])
     with pytest.raises(DecodeError, match="varint that is too long"):
         decode_request(memoryview(head + b"\xff" * 1_000_000))

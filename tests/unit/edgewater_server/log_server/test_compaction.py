@@ -1,4 +1,4 @@
-"""Compaction: of each key the last record stays, at its offset, and nothing else is lost, whatever the disk does."""
+"""Tests for log compaction: each key keeps its latest record at its offset, even when the disk fails."""
 
 from __future__ import annotations
 
@@ -20,15 +20,14 @@ from .log_records import make_batch, sync
 
 
 def fill(world: World, rounds: int, keys: int = 5, size: int = 400, **options: int) -> None:
-    """Batches that write every key anew, then a finished segment."""
+    """Append batches that overwrite every key, then roll the segment."""
     for number in range(rounds):
         world.put(*[(b"k%d" % key, b"|%d" % number + b"x" * size) for key in range(keys)], **options)
     world.roll()
 
 
 @pytest.mark.parametrize("codec", range(5), ids=compression.CODECS)
-def test_the_last_value_of_each_key_stays_at_its_offset(tmp_path: Path, codec: int) -> None:
-    """Whatever compresses the batches; before them nothing else is left, the end stays where it was."""
+def test_compaction_keeps_the_latest_value_of_each_key_at_its_offset(tmp_path: Path, codec: int) -> None:
     with world_in(tmp_path) as world:
         fill(world, 20, attributes=codec)
         before = read_all(world.partition)
@@ -46,8 +45,7 @@ def test_the_last_value_of_each_key_stays_at_its_offset(tmp_path: Path, codec: i
         assert world.store.bytes_scanned == 0
 
 
-def test_compaction_again_is_nothing_to_do(tmp_path: Path) -> None:
-    """A clean log is not read again, also not after a restart."""
+def test_clean_log_is_not_compacted_again_even_after_a_restart(tmp_path: Path) -> None:
     with world_in(tmp_path) as world:
         fill(world, 10)
         world.look()
@@ -59,8 +57,7 @@ def test_compaction_again_is_nothing_to_do(tmp_path: Path) -> None:
         assert world.upkeep.counts.passes == 0
 
 
-def test_tombstones_go_after_their_time(tmp_path: Path) -> None:
-    """A deleted key's tombstone stays for delete.retention.ms after the pass that removed its value, then goes too."""
+def test_tombstones_are_removed_after_delete_retention_ms(tmp_path: Path) -> None:
     with world_in(tmp_path, {**COMPACTED, "delete.retention.ms": "1000"}) as world:
         fill(world, 5)
         world.put((b"k1", None), (b"k2", b"|new"))
@@ -84,8 +81,7 @@ def test_tombstones_go_after_their_time(tmp_path: Path) -> None:
         assert read_all(world.partition)[26] == (b"k2", b"new")
 
 
-def test_a_reader_in_a_compacted_range_goes_on(tmp_path: Path) -> None:
-    """Every offset that was valid stays so: reading from it gives the next record that is left."""
+def test_reading_a_compacted_offset_returns_the_next_remaining_record(tmp_path: Path) -> None:
     with world_in(tmp_path) as world:
         fill(world, 20)
         world.put((b"k0", b"|last"))
@@ -95,8 +91,7 @@ def test_a_reader_in_a_compacted_range_goes_on(tmp_path: Path) -> None:
             assert read_all(world.partition, offset) == {at: each for at, each in left.items() if at >= offset}
 
 
-def test_producers_are_remembered_through_compaction(tmp_path: Path) -> None:
-    """A batch sent again after all its records went gets its first offset; with seals, and when they are lost."""
+def test_duplicate_batch_gets_its_original_offset_after_compaction(tmp_path: Path) -> None:
     with world_in(tmp_path) as world:
         for number in range(8):
             world.put((b"k", b"|%d" % number + b"x" * 900), producer=7)
@@ -114,8 +109,7 @@ def test_producers_are_remembered_through_compaction(tmp_path: Path) -> None:
             assert appended.base_offset == 6
 
 
-def test_more_keys_than_fit_take_more_rounds(tmp_path: Path) -> None:
-    """With room for 100 keys a log of 1000 is compacted just the same."""
+def test_more_keys_than_the_limit_are_compacted_in_several_passes(tmp_path: Path) -> None:
     with world_in(tmp_path, compaction_keys_max=100) as world:
         for number in range(2):
             for start in range(0, 1000, 50):
@@ -127,8 +121,7 @@ def test_more_keys_than_fit_take_more_rounds(tmp_path: Path) -> None:
         assert world.upkeep.counts.passes >= 10
 
 
-def test_small_segments_become_one(tmp_path: Path) -> None:
-    """Neighbours that shrank are merged, so that files do not become many."""
+def test_small_adjacent_segments_are_merged(tmp_path: Path) -> None:
     with world_in(tmp_path) as world:
         for _ in range(12):
             fill(world, 2, keys=2)
@@ -136,8 +129,7 @@ def test_small_segments_become_one(tmp_path: Path) -> None:
         assert len(list(tmp_path.glob("t-0/*.log"))) == 2
 
 
-def test_what_cannot_be_decoded_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A batch whose codec is missing stays as it is and is counted, and tombstones behind it stay."""
+def test_undecodable_batch_and_later_tombstones_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with world_in(tmp_path, {**COMPACTED, "delete.retention.ms": "0"}) as world:
         world.put((b"a", b"|zstd" + b"x" * 50), attributes=4)
         fill(world, 3)
@@ -166,8 +158,7 @@ def test_what_cannot_be_decoded_stays(tmp_path: Path, monkeypatch: pytest.Monkey
         assert len(kept) == 6
 
 
-def test_records_without_a_key_are_refused(tmp_path: Path) -> None:
-    """As by Apache Kafka: INVALID_RECORD, nothing of the batch is taken; what is no record neither."""
+def test_compacted_topic_rejects_keyless_or_malformed_records(tmp_path: Path) -> None:
     with world_in(tmp_path) as world:
         for codec in range(5):
             with pytest.raises(ProtocolError, match="1 of 2 records have no key") as caught:
@@ -185,16 +176,14 @@ def _with_checksum(batch: bytes) -> bytes:
     return batch[:17] + checksum(batch, 0, len(batch)).to_bytes(4, "big") + batch[21:]
 
 
-def test_a_decompression_bomb_is_refused(tmp_path: Path) -> None:
-    """A batch that unpacks to more than the bound is not taken by a compacted topic, whatever compresses it."""
+def test_compacted_topic_rejects_a_decompression_bomb(tmp_path: Path) -> None:
     with world_in(tmp_path, {**COMPACTED, "max.message.bytes": "10000000"}) as world:
         with pytest.raises(ProtocolError, match=f"more than {RECORDS_BYTES_MAX} bytes") as caught:
             world.put((b"a", b"|" + b"\0" * RECORDS_BYTES_MAX), attributes=4)
         assert caught.value.code is Code.INVALID_RECORD
 
 
-def test_a_topic_that_was_not_always_compacted(tmp_path: Path) -> None:
-    """Records without a key, from before, stay: who asked for compaction did not ask for their deletion."""
+def test_keyless_records_from_before_compaction_was_enabled_are_kept(tmp_path: Path) -> None:
     with world_in(tmp_path, {"segment.bytes": "4096"}) as world:
         world.put((None, b"|one"), (b"k", b"|two"))
         world.store.set_configs("t", COMPACTED)
@@ -204,8 +193,7 @@ def test_a_topic_that_was_not_always_compacted(tmp_path: Path) -> None:
         assert read_all(world.partition) == {0: (None, b"one"), 2: (b"k", b"three")}
 
 
-def test_only_when_it_is_worth_it(tmp_path: Path) -> None:
-    """The dirty ratio, the least lag, and the greatest lag, which finishes a segment that nobody writes to."""
+def test_compaction_follows_the_dirty_ratio_and_lag_settings(tmp_path: Path) -> None:
     with world_in(tmp_path, {**COMPACTED, "min.cleanable.dirty.ratio": "0.5"}) as world:
         fill(world, 20, keys=1)
         world.look()
@@ -233,8 +221,9 @@ def test_only_when_it_is_worth_it(tmp_path: Path) -> None:
         assert read_all(world.partition) == {1: (b"k", b"2")}
 
 
-def test_a_full_disk_stops_compaction_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without room, or when the write fails, nothing is changed, an alarm says so, and it goes on by itself."""
+def test_full_disk_leaves_the_log_unchanged_and_alerts_until_compaction_succeeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with world_in(tmp_path) as world:
         fill(world, 10)
         before = read_all(world.partition)
@@ -254,8 +243,7 @@ def test_a_full_disk_stops_compaction_only(tmp_path: Path, monkeypatch: pytest.M
         assert len(read_all(world.partition)) == 5
 
 
-def test_without_room_for_a_copy_nothing_is_begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is free is left to appends; the alarm says how much would be needed."""
+def test_compaction_does_not_start_without_space_for_a_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with world_in(tmp_path) as world:
         fill(world, 10)
         before = read_all(world.partition)
@@ -269,8 +257,8 @@ def test_without_room_for_a_copy_nothing_is_begun(tmp_path: Path, monkeypatch: p
         assert world.upkeep.alarms == []
 
 
-def test_tombstones_beyond_the_keys_that_fit_wait(tmp_path: Path) -> None:
-    """A pass that had no room for a tombstone's key has not removed its value, so it sets no time for it to go."""
+def test_tombstone_beyond_the_offset_map_gets_no_delete_horizon(tmp_path: Path) -> None:
+    """The pass has not removed the key's earlier values, so the tombstone must not expire."""
     with world_in(tmp_path, compaction_keys_max=2) as world:
         world.put((b"a", b"|1"), (b"b", b"|2"))
         world.put((b"c", b"|3"))
@@ -286,8 +274,7 @@ def test_tombstones_beyond_the_keys_that_fit_wait(tmp_path: Path) -> None:
         assert 0 not in read_all(world.partition)
 
 
-def test_a_damaged_segment_is_not_copied(tmp_path: Path) -> None:
-    """What the disk has damaged stays where it is, for a person to look at; the alarm names file and byte."""
+def test_corrupt_segment_is_left_in_place_and_raises_an_alert(tmp_path: Path) -> None:
     with world_in(tmp_path) as world:
         fill(world, 10)
         path = world.partition.segments[0].path
@@ -298,8 +285,7 @@ def test_a_damaged_segment_is_not_copied(tmp_path: Path) -> None:
         assert path.exists()
 
 
-def test_deleting_while_a_pass_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Segments under compaction are deleted after it, and what is below the start stays out of sight."""
+def test_records_deleted_during_a_pass_are_removed_after_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with world_in(tmp_path, {**COMPACTED, "cleanup.policy": "compact,delete"}) as world:
         fill(world, 20)
         end = world.partition.next_offset
@@ -320,8 +306,7 @@ def test_deleting_while_a_pass_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         assert len(list(tmp_path.glob("t-0/*.log"))) == 1
 
 
-def test_a_topic_deleted_while_a_pass_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing of it comes back: not its directory, not its bytes."""
+def test_topic_deleted_during_a_pass_leaves_no_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with world_in(tmp_path) as world:
         fill(world, 20)
         partition = world.partition
@@ -342,8 +327,7 @@ def test_a_topic_deleted_while_a_pass_runs(tmp_path: Path, monkeypatch: pytest.M
         assert world.store.catalog.doomed() == []
 
 
-def test_deleting_by_offset_needs_the_policy(tmp_path: Path) -> None:
-    """As in Apache Kafka, DeleteRecords of a topic that is only compacted is POLICY_VIOLATION."""
+def test_delete_records_is_rejected_for_a_compact_only_topic(tmp_path: Path) -> None:
     with world_in(tmp_path) as world:
         fill(world, 1)
         with pytest.raises(ProtocolError) as caught:
@@ -351,8 +335,7 @@ def test_deleting_by_offset_needs_the_policy(tmp_path: Path) -> None:
         assert caught.value.code is Code.POLICY_VIOLATION
 
 
-def test_settings_that_contradict_each_other() -> None:
-    """As in Apache Kafka, the least lag is not above the greatest."""
+def test_min_compaction_lag_above_the_max_is_rejected() -> None:
     with pytest.raises(ProtocolError, match=r"exceeds max\.compaction\.lag\.ms") as caught:
         check_configs({"min.compaction.lag.ms": "2000", "max.compaction.lag.ms": "1000"})
     assert caught.value.code is Code.INVALID_CONFIG

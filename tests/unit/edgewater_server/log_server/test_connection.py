@@ -1,4 +1,4 @@
-"""One connection: frames in any pieces, answers in order, bounds kept, malformed bytes end it."""
+"""Tests for a client connection: framing, response order, limits, timeouts and malformed input."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ FETCHED = 700_000
 
 
 class Wire(asyncio.Transport):
-    """A transport that keeps what is written."""
+    """A fake transport that records what is written."""
 
     def __init__(self) -> None:
         super().__init__({"peername": ("127.0.0.1", 5)})
@@ -59,12 +59,12 @@ class Wire(asyncio.Transport):
         pass
 
     def correlations(self) -> list[int]:
-        """Correlation ids of the answers."""
+        """Return the correlation ids of the responses."""
         return [struct.unpack_from(">i", data, 4)[0] for data in self.written]
 
 
 class Desk:
-    """A connection on a wire, with the produce handler replaced by futures that the test resolves."""
+    """A connection on a fake transport, whose produce handler returns futures that the test resolves."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, **settings: int) -> None:
         self.loop = asyncio.new_event_loop()
@@ -92,13 +92,13 @@ class Desk:
         return self.futures[-1]
 
     def another(self) -> tuple[Connection, Wire]:
-        """One more connection of the same log."""
+        """Open another connection to the same server."""
         connection, wire = Connection(self.broker, self.connections), Wire()
         connection.connection_made(wire)
         return connection, wire
 
     def feed(self, data: bytes, connection: Connection | None = None, wire: Wire | None = None) -> bytes:
-        """Give bytes as the transport would, while the connection reads; what it did not take is returned."""
+        """Deliver bytes while the connection is reading, and return those that it did not accept."""
         connection, wire = connection or self.connection, wire or self.wire
         while data and wire.reading and not wire.closed:
             buffer = connection.get_buffer(-1)
@@ -110,40 +110,40 @@ class Desk:
         return data
 
     def turn(self) -> None:
-        """Let the loop do all that is due."""
+        """Run the event loop's pending callbacks."""
         for _ in range(20):
             self.loop.run_until_complete(asyncio.sleep(0))
 
     def overdue(self, after_s: float, stall_s: float = 10, idle_s: float = 100) -> Any:
-        """What the connection says `after_s` from now."""
+        """Return the result of the connection's timeout check `after_s` from now."""
         self.connection.overdue(self.loop.time(), stall_s, idle_s)
         return self.connection.overdue(self.loop.time() + after_s, stall_s, idle_s)
 
     def resolve(self, number: int) -> None:
-        """Answer the produce request of that number."""
+        """Complete the produce request with this number."""
         self.futures[number].set_result(ProduceResponse(responses=[]))
         self.turn()
 
 
 def frame(message: Any, version: int, correlation: int) -> bytes:
-    """A request with its length."""
+    """Encode a request with its length prefix."""
     message.API_VERSION = version
     message.with_header(correlation, "c")
     return bytes(message.encode(header=True, framed=True))
 
 
 def ask(correlation: int) -> bytes:
-    """A request that is answered at once."""
+    """Build a request that gets an immediate response."""
     return frame(ApiVersionsRequest(), 0, correlation)
 
 
 def fetch(correlation: int) -> bytes:
-    """A fetch request."""
+    """Build a fetch request."""
     return frame(FetchRequest(max_wait_ms=1, min_bytes=1, max_bytes=1, topics=[]), 11, correlation)
 
 
 def send(correlation: int, size: int = 10) -> bytes:
-    """A produce request with `size` bytes of records."""
+    """Build a produce request with `size` bytes of records."""
     topic = ProduceRequest.TopicProduceData
     data = topic(name="t", partition_data=[topic.PartitionProduceData(index=0, records=b"x" * size)])
     return frame(ProduceRequest(transactional_id=None, acks=-1, timeout_ms=1, topic_data=[data]), 8, correlation)
@@ -151,14 +151,13 @@ def send(correlation: int, size: int = 10) -> bytes:
 
 @pytest.fixture
 def desk(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """A connection with room for three produce requests."""
+    """A connection that allows three produce requests in flight."""
     made = Desk(monkeypatch, in_flight_max=3)
     yield made
     made.loop.close()
 
 
-def test_frames_come_in_any_pieces(desk: Desk) -> None:
-    """Byte by byte, or all at once: the same answers in the same order."""
+def test_responses_do_not_depend_on_how_the_bytes_are_split(desk: Desk) -> None:
     data = b"".join(ask(number) for number in range(5))
     for position in range(len(data)):
         desk.feed(data[position : position + 1])
@@ -166,8 +165,7 @@ def test_frames_come_in_any_pieces(desk: Desk) -> None:
     assert desk.wire.correlations() == [0, 1, 2, 3, 4, 0, 1, 2, 3, 4]
 
 
-def test_answers_keep_the_order_of_requests(desk: Desk) -> None:
-    """A produce request whose sync is done waits for the one before it."""
+def test_responses_are_written_in_request_order(desk: Desk) -> None:
     desk.feed(send(1) + send(2))
     assert len(desk.futures) == 2
     desk.resolve(1)
@@ -176,8 +174,7 @@ def test_answers_keep_the_order_of_requests(desk: Desk) -> None:
     assert desk.wire.correlations() == [1, 2]
 
 
-def test_other_requests_wait_for_those_under_way(desk: Desk) -> None:
-    """Anything but produce is handled when everything before it was answered, as in Apache Kafka."""
+def test_non_produce_request_waits_for_requests_in_flight(desk: Desk) -> None:
     desk.feed(send(1) + ask(2) + send(3))
     assert len(desk.futures) == 1
     desk.resolve(0)
@@ -185,8 +182,7 @@ def test_other_requests_wait_for_those_under_way(desk: Desk) -> None:
     assert len(desk.futures) == 2
 
 
-def test_one_client_does_not_keep_the_others_waiting(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a request that is not a produce request the loop goes round before the next of the same client."""
+def test_connection_yields_after_each_non_produce_request(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     second, wire = desk.another()
     order: list[Wire] = []
     for each in (desk.wire, wire):
@@ -199,8 +195,7 @@ def test_one_client_does_not_keep_the_others_waiting(desk: Desk, monkeypatch: py
     assert order == [desk.wire, wire] * 3
 
 
-def test_requests_under_way_are_bounded(desk: Desk) -> None:
-    """Beyond in_flight_max nothing is handled, and reading stops when the buffer is full."""
+def test_handling_and_reading_pause_at_in_flight_max(desk: Desk) -> None:
     left = desk.feed(b"".join(send(number, 30_000) for number in range(10)))
     assert len(desk.futures) == 3
     assert left
@@ -210,8 +205,7 @@ def test_requests_under_way_are_bounded(desk: Desk) -> None:
     assert desk.wire.reading
 
 
-def test_a_large_frame_has_a_buffer_of_its_own(desk: Desk) -> None:
-    """A request beyond the shared buffer is read whole, and the ones around it too."""
+def test_frame_larger_than_the_shared_buffer_is_read_completely(desk: Desk) -> None:
     desk.feed(ask(1) + send(2, 300_000) + send(3))
     assert len(desk.futures) == 2
     desk.resolve(0)
@@ -219,8 +213,7 @@ def test_a_large_frame_has_a_buffer_of_its_own(desk: Desk) -> None:
     assert desk.wire.correlations() == [1, 2, 3]
 
 
-def test_a_large_frame_waits_its_turn(desk: Desk) -> None:
-    """A large request that may not be handled yet stops the reading until it may."""
+def test_large_frame_that_cannot_be_handled_yet_pauses_reading(desk: Desk) -> None:
     left = desk.feed(b"".join(send(number, 300_000) for number in range(4)))
     assert (left, len(desk.futures), desk.wire.reading) == (b"", 3, False)
     desk.resolve(0)
@@ -239,8 +232,7 @@ def test_a_large_frame_waits_its_turn(desk: Desk) -> None:
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
     ],
 )
-def test_bytes_that_are_no_request_end_the_connection(desk: Desk, data: bytes) -> None:
-    """Before anything is kept of them, and counted."""
+def test_malformed_bytes_close_the_connection_and_are_counted(desk: Desk, data: bytes) -> None:
     desk.feed(data)
     assert desk.wire.closed
     assert desk.connections.complaints.counts()["requests_malformed"] == 1
@@ -248,15 +240,13 @@ def test_bytes_that_are_no_request_end_the_connection(desk: Desk, data: bytes) -
 
 
 @pytest.mark.parametrize(("key", "version"), [(3, 13), (999, 0), (0, 0), (0, 13), (26, 0)])
-def test_requests_that_are_not_supported_end_the_connection(desk: Desk, key: int, version: int) -> None:
-    """As in Apache Kafka: nobody could read an answer. They are counted apart."""
+def test_unsupported_request_closes_the_connection_and_is_counted(desk: Desk, key: int, version: int) -> None:
     desk.feed(struct.pack(">ihhih", 10, key, version, 1, -1))
     assert desk.wire.closed
     assert desk.connections.complaints.counts()["requests_unsupported"] == 1
 
 
-def test_the_first_request_is_small(desk: Desk) -> None:
-    """Before a request that the log knows, 64 KiB are believed; after it, 4 MiB. Produce requests count apart."""
+def test_first_request_has_a_lower_size_limit_unless_it_is_produce(desk: Desk) -> None:
     large = struct.pack(">ihh", 100_000, 11, 5)
     desk.feed(ask(1) + large)
     assert not desk.wire.closed
@@ -269,8 +259,7 @@ def test_the_first_request_is_small(desk: Desk) -> None:
     assert (wire.closed, desk.connections.unproven.held) == (False, 100_000)
 
 
-def test_a_request_that_fails_ends_its_connection_only(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A mistake in a handler is counted, told with its place, and nobody else's matter."""
+def test_handler_error_closes_only_its_own_connection(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
 
     def broken(_: Broker, __: Any) -> Any:
         raise ZeroDivisionError("mistake")
@@ -290,16 +279,15 @@ def test_a_request_that_fails_ends_its_connection_only(desk: Desk, monkeypatch: 
     assert desk.connections.complaints.counts()["requests_failed"] == 2
 
 
-def test_an_unknown_version_of_api_versions_is_answered_in_version_0(desk: Desk) -> None:
-    """So that a newer client can ask again (KIP-511)."""
+def test_unknown_api_versions_version_gets_a_version_0_response(desk: Desk) -> None:
+    """This lets a newer client retry with a supported version (KIP-511)."""
     desk.feed(frame(ApiVersionsRequest(), 4, 9))
     answer = ApiVersionsResponse.decode(desk.wire.written[0], version=0, header=True, framed=True)
     assert answer.error_code == 35
     assert answer.api_keys
 
 
-def test_a_client_that_does_not_read_is_not_served(desk: Desk) -> None:
-    """While the transport's buffer is full no further request is handled."""
+def test_requests_are_not_handled_while_the_write_buffer_is_full(desk: Desk) -> None:
     desk.connection.pause_writing()
     desk.feed(ask(1))
     assert desk.wire.written == []
@@ -307,8 +295,7 @@ def test_a_client_that_does_not_read_is_not_served(desk: Desk) -> None:
     assert desk.wire.correlations() == [1]
 
 
-def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One more than connections_max is closed at once, without touching the others."""
+def test_connection_beyond_connections_max_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     desk = Desk(monkeypatch, connections_max=1)
     _, wire = desk.another()
     assert wire.closed
@@ -318,8 +305,7 @@ def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     desk.loop.close()
 
 
-def test_a_broken_connection_gives_up_what_it_waited_for(desk: Desk) -> None:
-    """What is under way is cancelled, and an answer that was just ready goes nowhere."""
+def test_lost_connection_cancels_its_pending_requests(desk: Desk) -> None:
     desk.feed(send(1) + send(2))
     ready, waiting = desk.futures
     ready.set_result(ProduceResponse(responses=[]))
@@ -330,15 +316,13 @@ def test_a_broken_connection_gives_up_what_it_waited_for(desk: Desk) -> None:
     assert not desk.connections.open
 
 
-def test_a_client_that_has_said_all_is_gone(desk: Desk) -> None:
-    """The end of what it sends ends the connection, whatever it still waits for."""
+def test_eof_closes_the_connection(desk: Desk) -> None:
     desk.feed(send(1))
     desk.connection.eof_received()
     assert desk.wire.closed
 
 
-def test_large_requests_share_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without room a connection reads no further; it goes on when another's request is handled, or that one is gone."""
+def test_large_request_waits_for_the_shared_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     desk = Desk(monkeypatch, incoming_bytes_max=1 << 20, request_bytes_max=1 << 20)
     large = send(2, 700_000)
     desk.feed(ask(1) + large[:1000])
@@ -361,8 +345,7 @@ def test_large_requests_share_room(monkeypatch: pytest.MonkeyPatch) -> None:
     desk.loop.close()
 
 
-def test_unsent_answers_share_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    """While too much is unsent to a client that does not read, others' requests wait, except for produce requests."""
+def test_exhausted_unsent_budget_delays_all_requests_but_produce(monkeypatch: pytest.MonkeyPatch) -> None:
     desk = Desk(monkeypatch, unsent_bytes_max=1 << 20, fetch_bytes_max=1 << 20)
     desk.wire.clogged = desk.connection.pause_writing
     desk.wire.unread = 1 << 20
@@ -383,8 +366,7 @@ def test_unsent_answers_share_room(monkeypatch: pytest.MonkeyPatch) -> None:
     desk.loop.close()
 
 
-def test_what_was_read_for_a_client_that_is_gone_is_given_back(desk: Desk) -> None:
-    """An answer that was never written, and one that was written and not taken."""
+def test_lost_connection_releases_its_unsent_budget(desk: Desk) -> None:
     desk.connection.pause_writing()
     desk.feed(ask(1))
     desk.connection.resume_writing()
@@ -400,8 +382,7 @@ def test_what_was_read_for_a_client_that_is_gone_is_given_back(desk: Desk) -> No
     assert desk.connections.unsent.held == 0
 
 
-def test_clients_that_stall_are_overdue(desk: Desk) -> None:
-    """Without a first request, in the middle of one, with answers unread: each after the stall time, not before."""
+def test_stalled_client_times_out_after_client_stall_ms(desk: Desk) -> None:
     assert desk.overdue(9) is None
     assert desk.overdue(11)[0] is Kind.STALLED
     desk.feed(ask(1) + ask(2)[:7])
@@ -414,8 +395,7 @@ def test_clients_that_stall_are_overdue(desk: Desk) -> None:
     assert desk.overdue(11)[0] is Kind.STALLED
 
 
-def test_a_client_is_not_blamed_for_what_the_log_does_not_read(desk: Desk) -> None:
-    """A first request that waits while too much is unsent, one that waits its turn, one that waits for room."""
+def test_client_does_not_time_out_while_the_server_delays_it(desk: Desk) -> None:
     desk.connections.unsent.hold(desk.settings.unsent_bytes_max)
     desk.feed(ask(0))
     assert desk.wire.written == []
@@ -431,8 +411,7 @@ def test_a_client_is_not_blamed_for_what_the_log_does_not_read(desk: Desk) -> No
     assert desk.overdue(11) is None
 
 
-def test_a_quiet_connection_is_closed_in_the_end(desk: Desk) -> None:
-    """After connections_idle_ms without a request, and not while one is under way."""
+def test_idle_connection_times_out_unless_a_request_is_in_flight(desk: Desk) -> None:
     desk.feed(ask(1))
     assert desk.overdue(99) is None
     kind, reason = desk.overdue(101)
@@ -441,8 +420,7 @@ def test_a_quiet_connection_is_closed_in_the_end(desk: Desk) -> None:
     assert desk.overdue(101) is None
 
 
-def test_who_holds_room_that_others_wait_for_is_closed_sooner(desk: Desk) -> None:
-    """The sweep gives a client a second then, and the full time otherwise."""
+def test_client_that_holds_a_contended_budget_times_out_sooner(desk: Desk) -> None:
     desk.feed(ask(1) + send(2, 300_000)[:1000])
     now_s = desk.loop.time()
     desk.connections.sweep(now_s)

@@ -1,4 +1,4 @@
-"""The group protocol as a state machine: joining, rebalancing, leaving, timing out, static members."""
+"""Tests for the consumer group state machine: joins, rebalances, leaves, timeouts and static membership."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SESSION_S, REBALANCE_S = 10.0, 30.0
 
 
 def joining(member_id: str = "", instance_id: str | None = None, *, protocols: tuple[str, ...] = ("range",)) -> Joining:
-    """What a member of these tests says."""
+    """Build a join request."""
     return Joining(
         member_id=member_id,
         instance_id=instance_id,
@@ -33,22 +33,22 @@ def joining(member_id: str = "", instance_id: str | None = None, *, protocols: t
 
 
 def new_group(delay_s: float = 0.0) -> Group:
-    """An empty group."""
+    """Create an empty group."""
     return Group("g", delay_s, 10)
 
 
 def joins(replies: Replies) -> dict[int, JoinReply]:
-    """The answers to joins among the replies, by ticket."""
+    """Return the join replies, keyed by ticket."""
     return {ticket: reply for ticket, reply in replies if isinstance(reply, JoinReply)}
 
 
 def syncs(replies: Replies) -> dict[int, SyncReply]:
-    """The answers to syncs among the replies, by ticket."""
+    """Return the sync replies, keyed by ticket."""
     return {ticket: reply for ticket, reply in replies if isinstance(reply, SyncReply)}
 
 
 def stable(*instances: str | None) -> tuple[Group, list[str]]:
-    """A stable group of members m0, m1 ... with assignments a0, a1 ...; m0 leads."""
+    """Create a stable group of members m0, m1 ... with assignments a0, a1 ..., led by m0."""
     group = new_group(1.0)
     for number, instance in enumerate(instances):
         assert group.join(number, joining("", instance), f"m{number}", 0.0) == []
@@ -60,8 +60,7 @@ def stable(*instances: str | None) -> tuple[Group, list[str]]:
     return group, members
 
 
-def test_the_first_member_leads_and_gets_its_own_assignment() -> None:
-    """A single member joins, is leader of generation 1, and syncs its own assignment."""
+def test_first_member_becomes_leader_and_gets_its_assignment() -> None:
     group = new_group()
     reply = joins(group.join(1, joining(), "m0", 0.0))[1]
     assert (reply.code, reply.member_id, reply.leader, reply.generation, reply.protocol) == (
@@ -73,8 +72,7 @@ def test_the_first_member_leads_and_gets_its_own_assignment() -> None:
     assert group.state is State.STABLE
 
 
-def test_an_empty_group_waits_for_more_members_first() -> None:
-    """Members that come within the delay are in the first generation together."""
+def test_members_joining_within_the_initial_delay_share_the_first_generation() -> None:
     group = new_group(3.0)
     assert group.join(1, joining(), "m0", 0.0) == []
     assert group.join(2, joining(), "m1", 1.0) == []
@@ -86,8 +84,7 @@ def test_an_empty_group_waits_for_more_members_first() -> None:
     assert answers[2].members == ()
 
 
-def test_members_wait_for_the_leader_to_assign() -> None:
-    """A follower's sync is answered when the leader's comes."""
+def test_follower_sync_completes_when_the_leader_syncs() -> None:
     group = new_group(1.0)
     group.join(1, joining(), "m0", 0.0)
     group.join(2, joining(), "m1", 0.0)
@@ -97,8 +94,7 @@ def test_members_wait_for_the_leader_to_assign() -> None:
     assert answers == {3: SyncReply(Code.NONE, b"y"), 4: SyncReply(Code.NONE, b"x")}
 
 
-def test_a_new_member_makes_the_others_join_again() -> None:
-    """Heartbeats tell the others; when all are back the next generation begins."""
+def test_new_member_triggers_a_rebalance() -> None:
     group, (first,) = stable(None)
     assert group.join(1, joining(), "new", 2.0) == []
     assert group.heartbeat(first, None, 1, 2.5) is Code.REBALANCE_IN_PROGRESS
@@ -107,8 +103,7 @@ def test_a_new_member_makes_the_others_join_again() -> None:
     assert group.sync(3, first, None, generation=1, given={}, now_s=3.0) == [(3, SyncReply(Code.ILLEGAL_GENERATION))]
 
 
-def test_who_does_not_come_back_is_out() -> None:
-    """After the rebalance timeout the generation begins without the member that did not join again."""
+def test_member_that_does_not_rejoin_is_removed_at_the_rebalance_timeout() -> None:
     group, (first, second) = stable(None, None)
     group.join(1, joining(), "new", 2.0)
     group.join(2, joining(second), "", 2.0)
@@ -123,8 +118,7 @@ def test_who_does_not_come_back_is_out() -> None:
     assert group.heartbeat(first, None, 1, now_s) is Code.UNKNOWN_MEMBER_ID
 
 
-def test_a_silent_member_is_removed_by_its_session_timeout() -> None:
-    """The others get its share after a rebalance."""
+def test_silent_member_is_removed_at_its_session_timeout() -> None:
     group, (first, second) = stable(None, None)
     group.heartbeat(second, None, 1, 9.0)
     assert group.next_deadline_s() == 1.0 + SESSION_S
@@ -135,8 +129,7 @@ def test_a_silent_member_is_removed_by_its_session_timeout() -> None:
     assert (reply.leader, reply.generation) == (second, 2)
 
 
-def test_leaving_is_immediate() -> None:
-    """A member that leaves starts the rebalance at once; the last one leaves an empty group."""
+def test_leaving_starts_a_rebalance_or_empties_the_group() -> None:
     group, (first, second) = stable(None, None)
     code, _ = group.leave(first, None, 2.0)
     assert code is Code.NONE
@@ -146,8 +139,7 @@ def test_leaving_is_immediate() -> None:
     assert group.leave(second, None, 2.0)[0] is Code.UNKNOWN_MEMBER_ID
 
 
-def test_a_killed_static_member_takes_its_place_at_once() -> None:
-    """It comes back without a member id: same assignment, same generation, no rebalance; its old id is fenced."""
+def test_returning_static_member_keeps_its_assignment_and_fences_its_old_id() -> None:
     group, (first, second) = stable("i0", "i1")
     reply = joins(group.join(1, joining("", "i1"), "back", 3.0))[1]
     assert (reply.code, reply.member_id, reply.generation) == (Code.NONE, "back", 1)
@@ -157,8 +149,7 @@ def test_a_killed_static_member_takes_its_place_at_once() -> None:
     assert group.heartbeat(second, "i1", 1, 3.0) is Code.FENCED_INSTANCE_ID
 
 
-def test_a_killed_static_leader_comes_back_without_assigning() -> None:
-    """It is not told that it leads, so it does not assign again, and gets its old assignment."""
+def test_returning_static_leader_keeps_its_assignment_without_reassigning() -> None:
     group, (first, _) = stable("i0", "i1")
     reply = joins(group.join(1, joining("", "i0"), "back", 3.0))[1]
     assert reply.leader == first != reply.member_id
@@ -167,8 +158,7 @@ def test_a_killed_static_leader_comes_back_without_assigning() -> None:
     assert group.leader == "back"
 
 
-def test_a_static_member_that_stays_away_is_removed_by_its_session_timeout() -> None:
-    """Until then its place is kept, also through a rebalance."""
+def test_absent_static_member_stays_until_its_session_timeout() -> None:
     group, (first, second) = stable("i0", "i1")
     group.join(1, joining(first, "i0", protocols=("range", "other")), "", 2.0)
     assert group.state is State.PREPARING
@@ -178,15 +168,13 @@ def test_a_static_member_that_stays_away_is_removed_by_its_session_timeout() -> 
     assert answers[1].generation == 2
 
 
-def test_a_static_member_leaves_by_its_instance_id() -> None:
-    """An administrator removes it without knowing its member id."""
+def test_static_member_can_be_removed_by_instance_id() -> None:
     group, _ = stable("i0", "i1")
     assert group.leave("", "i1", 2.0)[0] is Code.NONE
     assert len(group.members) == 1
 
 
-def test_an_unchanged_follower_gets_the_present_generation() -> None:
-    """Joining again without news does not disturb a stable group; the leader's joining does."""
+def test_unchanged_rejoin_triggers_a_rebalance_only_for_the_leader() -> None:
     group, (first, second) = stable(None, None)
     reply = joins(group.join(1, group.members[second].joining, "", 2.0))[1]
     assert (reply.generation, group.state) == (1, State.STABLE)
@@ -194,24 +182,21 @@ def test_an_unchanged_follower_gets_the_present_generation() -> None:
     assert group.state is State.PREPARING
 
 
-def test_the_protocol_most_members_prefer() -> None:
-    """Among the protocols that all support the most preferred is chosen."""
+def test_group_chooses_the_most_preferred_common_protocol() -> None:
     group = new_group(1.0)
     for number, protocols in enumerate([("a", "b"), ("b", "a"), ("b", "a", "c")]):
         group.join(number, joining("", None, protocols=protocols), f"m{number}", 0.0)
     assert {reply.protocol for reply in joins(group.tick(1.0)).values()} == {"b"}
 
 
-def test_members_without_a_common_protocol_are_refused() -> None:
-    """Who supports none of the others' protocols, or is of another type, cannot join."""
+def test_member_without_a_common_protocol_is_rejected() -> None:
     group, _ = stable(None)
     reply = joins(group.join(1, joining("", None, protocols=("sticky",)), "m1", 2.0))[1]
     assert reply.code is Code.INCONSISTENT_GROUP_PROTOCOL
     assert group.state is State.STABLE
 
 
-def test_a_first_join_is_invited_back_with_an_id() -> None:
-    """The id is good until the session timeout; a rebalance waits for the one who has it."""
+def test_invited_member_id_is_valid_until_the_session_timeout() -> None:
     group = new_group()
     assert group.invite("m0", SESSION_S, 0.0) == JoinReply(code=Code.MEMBER_ID_REQUIRED, member_id="m0")
     assert joins(group.join(1, joining("m0"), "", 1.0))[1].code is Code.NONE
@@ -220,16 +205,14 @@ def test_a_first_join_is_invited_back_with_an_id() -> None:
     assert joins(group.join(2, joining("late"), "", 13.0))[2].code is Code.UNKNOWN_MEMBER_ID
 
 
-def test_the_group_is_bounded() -> None:
-    """One more member than allowed is refused."""
+def test_member_beyond_the_group_limit_is_rejected() -> None:
     group = Group("g", 0.0, 1)
     group.join(1, joining(), "m0", 0.0)
     assert joins(group.join(2, joining(), "m1", 0.0))[2].code is Code.GROUP_MAX_SIZE_REACHED
     assert group.invite("m2", SESSION_S, 0.0).code is Code.GROUP_MAX_SIZE_REACHED
 
 
-def test_who_may_commit() -> None:
-    """Members of the generation may; others, and members without an assignment yet, may not."""
+def test_only_assigned_members_of_the_current_generation_may_commit() -> None:
     group, (first,) = stable(None)
     assert group.check_commit(first, None, 1, 2.0) is Code.NONE
     assert group.check_commit(first, None, 7, 2.0) is Code.ILLEGAL_GENERATION
@@ -241,8 +224,7 @@ def test_who_may_commit() -> None:
     assert group.check_commit(first, None, 2, 3.0) is Code.REBALANCE_IN_PROGRESS
 
 
-def test_a_leader_that_never_assigns_is_removed() -> None:
-    """Who waits for its assignment is told to join again after the rebalance timeout at the latest."""
+def test_leader_that_never_syncs_is_removed_at_the_rebalance_timeout() -> None:
     group = new_group(1.0)
     group.join(1, joining(), "m0", 0.0)
     group.join(2, joining(), "m1", 0.0)
@@ -267,13 +249,11 @@ def test_a_leader_that_never_assigns_is_removed() -> None:
         (b"\0\0\0\0\0\1\0\1\xff", None),
     ],
 )
-def test_topics_that_a_member_reads(metadata: bytes, topics: set[str] | None) -> None:
-    """They are in a consumer's metadata; other bytes say nothing."""
+def test_subscription_is_parsed_only_from_valid_consumer_metadata(metadata: bytes, topics: set[str] | None) -> None:
     assert subscription(metadata) == topics
 
 
-def test_offsets_that_the_disk_refuses_are_not_acknowledged() -> None:
-    """The client asks again, instead of going on from where it never was."""
+def test_offset_commit_that_cannot_be_stored_returns_a_retriable_error() -> None:
 
     def full(*_: object) -> None:
         raise sqlite3.OperationalError("database or disk is full")

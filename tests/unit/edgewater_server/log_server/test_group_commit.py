@@ -1,4 +1,4 @@
-"""Rounds of syncs: what waits is covered by one round, nothing is acknowledged before it, failures stop a partition."""
+"""Tests for group commit: batching of syncs, acknowledgement order and sync failures."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BATCH = make_batch([b"x"])
 
 
 class HeldSync:
-    """A disk whose syncs wait until they are let go, and then succeed or fail."""
+    """A fake sync function that blocks until the test releases it, then succeeds or fails."""
 
     def __init__(self) -> None:
         self.begun = threading.Semaphore(0)
@@ -37,7 +37,7 @@ class HeldSync:
 
 
 def run(story: Callable[[Durability, HeldSync], Coroutine[Any, Any, None]]) -> None:
-    """Run `story` in a loop with a durability whose syncs are held back."""
+    """Run `story` in an event loop, with a group committer whose syncs block."""
 
     async def main() -> None:
         held = HeldSync()
@@ -53,14 +53,14 @@ def run(story: Callable[[Durability, HeldSync], Coroutine[Any, Any, None]]) -> N
 
 
 def partition_of(directory: Path, durability: Durability) -> Partition:
-    """A partition whose appends are synced by `durability`."""
+    """Create a partition whose appends are synced by `durability`."""
     partition = make_partition(directory)
     partition.mark = durability.mark
     return partition
 
 
 async def begun(held: HeldSync) -> None:
-    """Wait until the sync thread is in a sync."""
+    """Wait until the sync thread has started a sync."""
     assert await asyncio.to_thread(held.begun.acquire, timeout=DEADLINE_S)
 
 
@@ -69,8 +69,7 @@ def append(partition: Partition, told: list[Code]) -> None:
     partition.when_synced(partition.append(validate(BATCH), BATCH, None).next_offset, told.append)
 
 
-def test_nothing_is_acknowledged_or_served_while_the_sync_is_held_back(tmp_path: Path) -> None:
-    """One round covers what was appended when it began; what comes later waits for the next."""
+def test_appends_are_not_acknowledged_or_readable_before_their_sync(tmp_path: Path) -> None:
 
     async def story(durability: Durability, held: HeldSync) -> None:
         partition = partition_of(tmp_path / "t-0", durability)
@@ -93,8 +92,7 @@ def test_nothing_is_acknowledged_or_served_while_the_sync_is_held_back(tmp_path:
     run(story)
 
 
-def test_a_failed_sync_is_never_tried_again(tmp_path: Path) -> None:
-    """The partition refuses everything; the other one of the round goes on."""
+def test_failed_sync_is_not_retried_and_fails_only_its_partition(tmp_path: Path) -> None:
 
     async def story(durability: Durability, held: HeldSync) -> None:
         bad, good = (partition_of(tmp_path / f"t-{number}", durability) for number in range(2))
@@ -118,8 +116,7 @@ def test_a_failed_sync_is_never_tried_again(tmp_path: Path) -> None:
     run(story)
 
 
-def test_draining_an_idle_log_returns_at_once() -> None:
-    """Without appends there is nothing to wait for."""
+def test_drain_returns_immediately_when_idle() -> None:
 
     async def story(durability: Durability, held: HeldSync) -> None:
         await durability.drain()
@@ -129,8 +126,7 @@ def test_draining_an_idle_log_returns_at_once() -> None:
     run(story)
 
 
-def test_a_file_that_cannot_be_synced_is_an_error(tmp_path: Path) -> None:
-    """A closed file's EBADF comes back as the job's result, not as an exception in the thread."""
+def test_sync_job_returns_the_error_instead_of_raising(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     job = SyncJob(partition, 1, (10_000,), None, ())
     error = sync_job(job)

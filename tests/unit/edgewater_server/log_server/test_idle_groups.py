@@ -1,4 +1,4 @@
-"""Commits of consumer groups that nobody uses any more come to an end: they keep the log from being trimmed."""
+"""Tests for expiring the offsets of unused consumer groups, which would otherwise block trimming of the log."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ READER = Joining(
 
 
 def days(directory: Path, count: int, *, reads: str = "", commits: str = "") -> list[str]:
-    """The log starts, runs for so many days with a member or commits of a group, and ends; the groups it has."""
+    """Simulate a run of the log over several days with a group's member or commits, and return the remaining groups."""
 
     async def run() -> list[str]:
         offsets = Offsets(directory)
@@ -39,8 +39,7 @@ def days(directory: Path, count: int, *, reads: str = "", commits: str = "") -> 
     return asyncio.run(run())
 
 
-def test_a_group_without_members_is_forgotten_after_a_week(tmp_path: Path) -> None:
-    """Whatever restarts are in between; one with a member or with new commits stays, and its time begins anew."""
+def test_idle_group_expires_after_seven_days_across_restarts(tmp_path: Path) -> None:
     assert days(tmp_path, 1, commits="console") == ["console"]
     assert days(tmp_path, 1, commits="job") == ["console", "job"]
     assert days(tmp_path, 5, commits="job") == ["console", "job"]
@@ -49,8 +48,8 @@ def test_a_group_without_members_is_forgotten_after_a_week(tmp_path: Path) -> No
     assert days(tmp_path, 1) == []
 
 
-def test_what_changes_nothing_is_not_written(tmp_path):
-    """An idle stack commits the same offsets for ever."""
+def test_unchanged_commit_writes_nothing(tmp_path):
+    """An idle stack keeps committing the same offsets."""
     offsets, log = Offsets(tmp_path), tmp_path / "offsets.sqlite-wal"
     offsets.commit("g", [CommittedOffset("t", 0, 5, -1, "")])
     before = log.stat().st_size

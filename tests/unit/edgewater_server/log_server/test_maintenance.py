@@ -1,4 +1,4 @@
-"""Upkeep: what expires, what is sealed while nobody writes, and what a start has to read of a large log."""
+"""Tests for log maintenance: retention, rolling, segment summaries and the cost of recovery."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LARGE_BYTES = 200 * MIB
 
 
 def segments(directory: Path, *sizes_and_times: tuple[int, int]) -> list[Segment]:
-    """Segments of ten offsets each."""
+    """Build segments of ten offsets each."""
     found = []
     for number, (size, time_ms) in enumerate(sizes_and_times):
         segment = Segment(directory, number * 10)
@@ -37,12 +37,11 @@ def segments(directory: Path, *sizes_and_times: tuple[int, int]) -> list[Segment
 
 
 def config(**limits: int) -> TopicConfig:
-    """A topic's settings with these limits."""
+    """Build a topic configuration with these limits."""
     return replace(TopicConfig.of({}, LogSettings()), **limits)  # type: ignore[arg-type]
 
 
-def test_what_is_past_its_retention(tmp_path: Path) -> None:
-    """By age whole segments from the front, the last one too; by size never the last; nothing without limits."""
+def test_retention_cutoff_follows_age_and_size_limits(tmp_path: Path) -> None:
     found = segments(tmp_path, (100, 1000), (100, 2000), (100, 1500), (100, 3000))
     for limits, now_ms, expected in (
         ({}, 10**12, 0),
@@ -61,8 +60,7 @@ def test_what_is_past_its_retention(tmp_path: Path) -> None:
     assert expired_below(found, config(retention_ms=0), synced_offset=39, now_ms=9999) == 30, "unsynced records stay"
 
 
-def test_records_without_a_time_expire_by_their_file(tmp_path: Path) -> None:
-    """Where producers set no timestamps, the time of the last write counts, as in Apache Kafka."""
+def test_records_without_timestamps_expire_by_file_modification_time(tmp_path: Path) -> None:
     (segment,) = segments(tmp_path, (100, -1))
     segment.path.write_bytes(b"x")
     os.utime(segment.path, (5, 5))
@@ -70,8 +68,7 @@ def test_records_without_a_time_expire_by_their_file(tmp_path: Path) -> None:
     assert expired_below([segment], config(retention_ms=1000), synced_offset=10, now_ms=6001) == 10
 
 
-def test_expiry_is_counted_and_durable(tmp_path: Path) -> None:
-    """What goes is counted in records and bytes; after a restart the log begins behind it and goes on at its end."""
+def test_retention_is_counted_and_survives_a_restart(tmp_path: Path) -> None:
     with world_in(tmp_path, {"segment.bytes": "4096", "retention.ms": "1000"}) as world:
         for _ in range(10):
             world.put((None, b"|" + b"x" * 1500))
@@ -88,8 +85,9 @@ def test_expiry_is_counted_and_durable(tmp_path: Path) -> None:
         assert (world.partition.log_start_offset, world.partition.next_offset) == (10, 10)
 
 
-def test_what_could_not_be_deleted_goes_with_the_next_look(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A full disk has no room for the empty segment that keeps the offset."""
+def test_deletion_blocked_by_a_full_disk_is_retried_in_the_next_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with world_in(tmp_path, {}) as world:
         world.put((None, b"|1"))
         with monkeypatch.context() as full:
@@ -102,8 +100,7 @@ def test_what_could_not_be_deleted_goes_with_the_next_look(tmp_path: Path, monke
         assert world.partition.bytes_stored == 0
 
 
-def test_segments_end_by_their_span_of_time(tmp_path: Path) -> None:
-    """segment.ms between the first record of a segment and the next record finishes it, as in Apache Kafka."""
+def test_segment_is_rolled_after_segment_ms(tmp_path: Path) -> None:
     with world_in(tmp_path, {"segment.ms": "1000"}) as world:
         world.put((None, b"|1"))
         world.clock.ms += 1000
@@ -115,8 +112,7 @@ def test_segments_end_by_their_span_of_time(tmp_path: Path) -> None:
         assert len(read_all(world.partition)) == 3
 
 
-def test_a_quiet_partition_is_sealed(tmp_path: Path) -> None:
-    """What took nothing between two looks costs no scan after kill -9."""
+def test_idle_partition_gets_a_summary_and_needs_no_recovery_scan(tmp_path: Path) -> None:
     with world_in(tmp_path, {}) as world:
         world.put((None, b"|1"))
         world.look()
@@ -128,8 +124,9 @@ def test_a_quiet_partition_is_sealed(tmp_path: Path) -> None:
     again.close()
 
 
-def test_a_start_reads_little_of_a_large_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After kill -9 of a log of 200 MB only what followed the last seal is read: counted are the bytes of all reads."""
+def test_recovery_of_a_large_log_reads_only_past_the_last_summary(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=64 * MIB)
     value = os.urandom(MIB // 4)
     number = 0

@@ -1,4 +1,4 @@
-"""Shared room: what is taken is given back, and who waits is woken in order."""
+"""Tests for the shared memory budget."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ import pytest
 from edgewater_server.log_server.memory_budget import Room
 
 
-def test_room_is_taken_whole_or_not_at_all() -> None:
-    """What does not fit takes nothing."""
+def test_acquire_takes_all_requested_bytes_or_none() -> None:
     room = Room(10)
     assert room.take(7)
     assert not room.take(4)
@@ -19,8 +18,7 @@ def test_room_is_taken_whole_or_not_at_all() -> None:
     assert room.left == 10
 
 
-def test_who_waits_is_woken_once_and_in_order() -> None:
-    """Each give wakes those that wait at that time; giving nothing wakes nobody."""
+def test_release_wakes_each_waiter_once_in_order() -> None:
     room = Room(1)
     woken: list[int] = []
     first, second = (lambda: woken.append(1)), (lambda: woken.append(2))
@@ -35,8 +33,7 @@ def test_who_waits_is_woken_once_and_in_order() -> None:
     assert woken == [1, 2]
 
 
-def test_more_than_is_held_cannot_be_given_back() -> None:
-    """That would be a mistake in the log: it is loud."""
+def test_releasing_more_than_is_used_fails_an_assertion() -> None:
     room = Room(5)
     room.hold(1)
     with pytest.raises(AssertionError, match="2 bytes given back of 1"):

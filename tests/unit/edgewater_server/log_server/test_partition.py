@@ -1,4 +1,4 @@
-"""A partition: appends, rounds of syncs, reads, deletion, failures."""
+"""Tests for a partition: appends, sync rounds, reads, deletion and disk failures."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def append(partition: Partition, batch: bytes, time_ms: int | None = None) -> Ap
 
 
 def offsets(data: bytes) -> list[int]:
-    """Base offsets of the whole batches in what a fetch gave."""
+    """Return the base offsets of the complete batches in a read result."""
     found, position = [], 0
     while position < len(data):
         header = parse_header(data, position)
@@ -33,15 +33,13 @@ def offsets(data: bytes) -> list[int]:
     return found
 
 
-def test_offsets_follow_each_other(tmp_path: Path) -> None:
-    """Each batch begins where the one before it ended."""
+def test_appends_get_consecutive_offsets(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     assert [append(partition, make_batch([b"x"] * 3)).base_offset for _ in range(3)] == [0, 3, 6]
     assert partition.next_offset == 9
 
 
-def test_readers_see_synced_records_only(tmp_path: Path) -> None:
-    """While a round is held back its records are invisible, and so is what came after it began."""
+def test_read_returns_only_synced_records(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     append(partition, make_batch([b"a"]))
     held = partition.begin_sync()
@@ -57,8 +55,7 @@ def test_readers_see_synced_records_only(tmp_path: Path) -> None:
     assert offsets(partition.read(1, 1000, whole_first=True)) == [1]
 
 
-def test_waiters_are_told_after_their_round(tmp_path: Path) -> None:
-    """acks=all waits for the round that began after its append."""
+def test_waiter_is_notified_by_the_round_that_covers_its_append(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     told: list[tuple[str, Code]] = []
     partition.when_synced(append(partition, make_batch([b"a"])).next_offset, lambda code: told.append(("a", code)))
@@ -72,8 +69,7 @@ def test_waiters_are_told_after_their_round(tmp_path: Path) -> None:
     assert told == [("a", Code.NONE), ("b", Code.NONE)]
 
 
-def test_a_repetition_waits_for_the_first_append(tmp_path: Path) -> None:
-    """A repeated batch whose first append is not yet synced is acknowledged no earlier."""
+def test_duplicate_is_not_acknowledged_before_the_original_is_synced(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     batch = make_batch([b"a"], producer=1, epoch=0, sequence=0)
     first, second = append(partition, batch), append(partition, batch)
@@ -86,8 +82,7 @@ def test_a_repetition_waits_for_the_first_append(tmp_path: Path) -> None:
     assert told == [Code.NONE]
 
 
-def test_after_a_failed_sync_nothing_is_acknowledged(tmp_path: Path) -> None:
-    """The waiting and all later appends get KAFKA_STORAGE_ERROR; what was synced is still served."""
+def test_failed_sync_rejects_appends_but_still_serves_synced_records(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     append(partition, make_batch([b"a"]))
     sync(partition)
@@ -105,8 +100,9 @@ def test_after_a_failed_sync_nothing_is_acknowledged(tmp_path: Path) -> None:
     assert offsets(partition.read(0, 1000, whole_first=True)) == [0]
 
 
-def test_a_full_disk_refuses_one_append_and_no_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A write that fails half way is taken back; the same batch is accepted later, at the same offset."""
+def test_append_that_fails_on_a_full_disk_is_rolled_back_and_can_be_retried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     partition = make_partition(tmp_path / "t-0")
     append(partition, make_batch([b"a"]))
     write = os.pwritev
@@ -127,8 +123,7 @@ def test_a_full_disk_refuses_one_append_and_no_more(tmp_path: Path, monkeypatch:
     assert offsets(partition.read(0, 1000, whole_first=True)) == [0, 1]
 
 
-def test_a_write_that_cannot_be_taken_back_fails_the_partition(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """When the file's length is not known any more, appends end until a restart."""
+def test_append_that_cannot_be_rolled_back_fails_the_partition(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     partition = make_partition(tmp_path / "t-0")
 
     def half(descriptor: int, parts: list[bytes], position: int) -> int:
@@ -145,8 +140,7 @@ def test_a_write_that_cannot_be_taken_back_fails_the_partition(tmp_path: Path, m
     assert partition.failure
 
 
-def test_short_writes_are_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A disk that takes a few bytes at a time gets them all."""
+def test_append_continues_after_short_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     partition = make_partition(tmp_path / "t-0")
 
     def few(descriptor: int, parts: list[bytes], position: int) -> int:
@@ -159,8 +153,7 @@ def test_short_writes_are_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert partition.read(0, 1000, whole_first=True) == batch
 
 
-def test_segments_roll_and_are_read_across(tmp_path: Path) -> None:
-    """Finished segments are sealed and closed, and a reader goes on from one to the next."""
+def test_rolled_segments_are_summarized_closed_and_readable(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
     for number in range(20):
         append(partition, make_batch([b"%d" % number * 1000]))
@@ -174,8 +167,7 @@ def test_segments_roll_and_are_read_across(tmp_path: Path) -> None:
     assert seen == list(range(20))
 
 
-def test_a_reader_at_the_end_goes_on_after_a_roll(tmp_path: Path) -> None:
-    """Who had read everything just before a segment was finished finds the next record in the next one."""
+def test_consumer_at_the_end_continues_in_the_next_segment(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
     append(partition, make_batch([b"a" * 4000]))
     sync(partition)
@@ -185,8 +177,7 @@ def test_a_reader_at_the_end_goes_on_after_a_roll(tmp_path: Path) -> None:
     assert offsets(partition.read(1, 10_000, whole_first=True)) == [1]
 
 
-def test_reads_are_bounded_by_whole_batches(tmp_path: Path) -> None:
-    """As many whole batches as fit; one whatever its size when it is the first of a fetch, none otherwise."""
+def test_read_returns_only_complete_batches_within_the_limit(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=10 << 20)
     batch = make_batch([b"x" * 1000])
     for _ in range(100):
@@ -199,8 +190,7 @@ def test_reads_are_bounded_by_whole_batches(tmp_path: Path) -> None:
     assert 40 < len(offsets(big)) <= 80
 
 
-def test_offsets_out_of_range(tmp_path: Path) -> None:
-    """Beyond the end and below the start a reader is told so."""
+def test_read_outside_the_log_raises_offset_out_of_range(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", log_start_offset=5)
     append(partition, make_batch([b"x"]))
     sync(partition)
@@ -211,8 +201,7 @@ def test_offsets_out_of_range(tmp_path: Path) -> None:
     assert partition.read(6, 100, whole_first=True) == b""
 
 
-def test_deleting_removes_whole_segments(tmp_path: Path) -> None:
-    """Files below the new start are gone at once; the segment that holds the start stays, and is still read."""
+def test_delete_before_removes_only_segments_entirely_below_the_offset(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
     for _ in range(20):
         append(partition, make_batch([b"x" * 1000]))
@@ -225,8 +214,7 @@ def test_deleting_removes_whole_segments(tmp_path: Path) -> None:
     assert offsets(partition.read(10, 100_000, whole_first=True))[0] == 10
 
 
-def test_nothing_is_deleted_before_its_successor_is_durable(tmp_path: Path) -> None:
-    """A round that began before the new segment says nothing about the name of that; the next one does."""
+def test_segment_is_not_deleted_before_its_successor_is_durable(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     append(partition, make_batch([b"x"]))
     job = partition.begin_sync()
@@ -238,8 +226,7 @@ def test_nothing_is_deleted_before_its_successor_is_durable(tmp_path: Path) -> N
     assert [path.name for path in (tmp_path / "t-0").glob("*.log")] == [f"{1:020d}.log"]
 
 
-def test_deleting_everything_keeps_the_offset(tmp_path: Path) -> None:
-    """After all records are deleted the next one still gets the next offset, also after a restart."""
+def test_deleting_all_records_preserves_the_next_offset(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
     for _ in range(7):
         append(partition, make_batch([b"x" * 1000], producer=4, epoch=0, sequence=partition.next_offset))
@@ -255,8 +242,7 @@ def test_deleting_everything_keeps_the_offset(tmp_path: Path) -> None:
     assert repeated.base_offset == 6, "the producer's state outlives its records"
 
 
-def test_closing_waits_for_the_round_under_way(tmp_path: Path) -> None:
-    """Files that a round is syncing are closed after it, and its result changes nothing any more."""
+def test_close_keeps_files_open_until_the_running_sync_finishes(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     told: list[Code] = []
     partition.when_synced(append(partition, make_batch([b"x"])).next_offset, told.append)
@@ -269,8 +255,7 @@ def test_closing_waits_for_the_round_under_way(tmp_path: Path) -> None:
     assert partition.segments[-1].descriptor == -1
 
 
-def test_search_by_time(tmp_path: Path) -> None:
-    """The first record not older than a time is found in whichever segment it is."""
+def test_search_by_time_finds_the_first_record_across_segments(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
     for number in range(20):
         append(partition, make_batch([b"x" * 1000]), 1000 + number * 10)
@@ -281,8 +266,7 @@ def test_search_by_time(tmp_path: Path) -> None:
     assert partition.offset_at(1191) is None
 
 
-def test_an_index_that_was_dropped_is_loaded_again(tmp_path: Path) -> None:
-    """A finished segment is read the same with its index from memory, from its seal, and without a seal."""
+def test_dropped_index_is_reloaded_from_the_summary_or_by_a_scan(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=200_000)
     for _ in range(250):
         append(partition, make_batch([b"x" * 1000]))
@@ -296,8 +280,8 @@ def test_an_index_that_was_dropped_is_loaded_again(tmp_path: Path) -> None:
     assert partition.read(100, 5000, whole_first=True) == expected
 
 
-def test_the_first_round_syncs_the_names_too(tmp_path: Path) -> None:
-    """A new directory, and one that a killed process may have left with names it never synced; later rounds do not."""
+def test_only_the_first_round_syncs_an_unchanged_directory(tmp_path: Path) -> None:
+    """A killed process may have left directory entries that it never synced."""
     for _ in range(2):
         partition = make_partition(tmp_path / "t-0")
         for expected in (partition.directory, None):

@@ -1,4 +1,4 @@
-"""Idempotent producers: repetitions are recognised, gaps refused, the table survives."""
+"""Tests for the idempotent producer table: duplicates, gaps, epochs and serialization."""
 
 from __future__ import annotations
 
@@ -13,20 +13,19 @@ from .log_records import make_batch
 
 
 def header(sequence: int, *, records: int = 1, epoch: int = 0, producer: int = 1, offset: int = 0) -> Header:
-    """A batch's header as it is in the log at `offset`."""
+    """Build the header of a batch stored at `offset`."""
     batch = make_batch([b"x"] * records, producer=producer, epoch=epoch, sequence=sequence)
     return validate(batch)._replace(base_offset=offset)
 
 
 def refused(table: ProducerTable, batch: Header) -> Code:
-    """The code with which the batch is refused."""
+    """Return the error code with which the batch is rejected."""
     with pytest.raises(ProtocolError) as caught:
         table.check(batch)
     return caught.value.code
 
 
-def test_a_repeated_batch_gets_its_first_offset() -> None:
-    """Any of the last five batches is recognised; the sixth last is not."""
+def test_duplicate_of_the_last_five_batches_returns_the_original_offset() -> None:
     table = ProducerTable()
     for number in range(6):
         assert table.check(header(number * 2, records=2)) is None
@@ -38,8 +37,7 @@ def test_a_repeated_batch_gets_its_first_offset() -> None:
     assert refused(table, header(0, records=2)) is Code.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def test_a_gap_is_refused() -> None:
-    """A sequence that is not the next one is out of order, also when it only overlaps an old batch."""
+def test_sequence_gap_or_overlap_is_rejected() -> None:
     table = ProducerTable()
     table.record(header(0, records=3))
     assert refused(table, header(4)) is Code.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -47,8 +45,7 @@ def test_a_gap_is_refused() -> None:
     assert table.check(header(3)) is None
 
 
-def test_epochs() -> None:
-    """A newer epoch begins at 0, an older one is fenced off."""
+def test_new_epoch_starts_at_sequence_zero_and_fences_the_old_one() -> None:
     table = ProducerTable()
     table.record(header(0, epoch=3))
     assert refused(table, header(1, epoch=4)) is Code.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -57,13 +54,12 @@ def test_epochs() -> None:
     assert refused(table, header(1, epoch=3)) is Code.INVALID_PRODUCER_EPOCH
 
 
-def test_an_unknown_producer_may_begin_anywhere() -> None:
-    """Whose records were deleted is forgotten, and may go on (KIP-360)."""
+def test_unknown_producer_may_start_at_any_sequence() -> None:
+    """Its earlier records may have been deleted (KIP-360)."""
     assert ProducerTable().check(header(77)) is None
 
 
-def test_plain_producers_leave_no_trace() -> None:
-    """Batches without a producer id are never repetitions."""
+def test_batches_without_a_producer_id_are_not_tracked() -> None:
     table = ProducerTable()
     plain = validate(make_batch([b"x"]))
     table.record(plain)
@@ -71,16 +67,14 @@ def test_plain_producers_leave_no_trace() -> None:
     assert len(table) == 0
 
 
-def test_sequences_wrap_around() -> None:
-    """After 2**31 - 1 comes 0."""
+def test_expected_sequence_wraps_to_zero() -> None:
     table = ProducerTable()
     table.record(header(2**31 - 1))
     assert table.check(header(0)) is None
     assert refused(table, header(1)) is Code.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def test_the_longest_silent_producer_is_forgotten_first() -> None:
-    """The table is bounded; who spoke last stays."""
+def test_least_recently_active_producer_is_evicted_first() -> None:
     table = ProducerTable(2)
     for producer in (1, 2, 1, 3):
         table.record(header(5, producer=producer))
@@ -88,8 +82,7 @@ def test_the_longest_silent_producer_is_forgotten_first() -> None:
     assert refused(table, header(99, producer=1)) is Code.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def test_the_table_as_bytes() -> None:
-    """What is written is read back; anything shorter or longer is refused."""
+def test_table_round_trips_and_rejects_a_wrong_length() -> None:
     table = ProducerTable()
     for producer in (1, 2):
         for number in range(7):

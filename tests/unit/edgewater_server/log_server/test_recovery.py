@@ -1,4 +1,4 @@
-"""Opening a partition after a crash: whole batches stay, torn ones are cut, nothing acknowledged is lost."""
+"""Tests for crash recovery: intact batches stay, torn ones are truncated, and nothing acknowledged is lost."""
 
 from __future__ import annotations
 
@@ -22,12 +22,11 @@ def fill(partition: Partition, count: int, *, size: int = 100) -> None:
 
 
 def crash(partition: Partition) -> None:
-    """End as kill -9 would: files closed, no seal of the last segment."""
+    """Simulate kill -9 by closing the files without writing a summary of the active segment."""
     partition.close()
 
 
-def test_a_torn_last_batch_is_cut_at_every_byte(tmp_path: Path) -> None:
-    """Wherever the last batch is cut off, the ones before it stay and the next append follows them."""
+def test_last_batch_torn_at_any_byte_is_truncated(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     fill(partition, 3)
     crash(partition)
@@ -44,8 +43,7 @@ def test_a_torn_last_batch_is_cut_at_every_byte(tmp_path: Path) -> None:
         crash(again)
 
 
-def test_a_flipped_bit_in_the_tail_is_found(tmp_path: Path) -> None:
-    """Any damaged byte of the last batch that its checksum or header covers cuts it off."""
+def test_last_batch_with_a_flipped_bit_is_truncated(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     fill(partition, 2, size=20)
     crash(partition)
@@ -62,8 +60,7 @@ def test_a_flipped_bit_in_the_tail_is_found(tmp_path: Path) -> None:
         crash(again)
 
 
-def test_unsynced_batches_found_on_start_are_served_only_when_whole(tmp_path: Path) -> None:
-    """What was written but not synced before kill -9 may stay; it counts as synced only after recovery synced it."""
+def test_complete_unsynced_batch_is_recovered_and_served(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     batch = make_batch([b"x"])
     partition.append(validate(batch), batch, None)
@@ -73,8 +70,7 @@ def test_unsynced_batches_found_on_start_are_served_only_when_whole(tmp_path: Pa
     assert again.read(0, 1000, whole_first=True) == batch
 
 
-def test_producers_are_known_after_a_restart(tmp_path: Path) -> None:
-    """A batch acknowledged before the crash and sent again after it gets its first offset, with and without seals."""
+def test_duplicate_gets_its_original_offset_after_a_restart(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
     fill(partition, 30, size=500)
     crash(partition)
@@ -89,8 +85,7 @@ def test_producers_are_known_after_a_restart(tmp_path: Path) -> None:
         crash(again)
 
 
-def test_a_clean_end_leaves_nothing_to_scan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a checkpoint the next start reads no batch, and what is appended after it is scanned from there."""
+def test_checkpoint_spares_the_next_start_its_scan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     partition = make_partition(tmp_path / "t-0")
     fill(partition, 10)
     partition.checkpoint()
@@ -107,8 +102,7 @@ def test_a_clean_end_leaves_nothing_to_scan(tmp_path: Path, monkeypatch: pytest.
     assert make_partition(tmp_path / "t-0").next_offset == 11
 
 
-def test_a_damaged_or_foreign_seal_costs_only_a_scan(tmp_path: Path) -> None:
-    """A seal with a wrong checksum, or larger than its segment, is not relied on."""
+def test_corrupt_or_oversized_summary_is_ignored(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     fill(partition, 10)
     partition.checkpoint()
@@ -126,8 +120,7 @@ def test_a_damaged_or_foreign_seal_costs_only_a_scan(tmp_path: Path) -> None:
     assert make_partition(tmp_path / "t-0").next_offset == 9
 
 
-def test_segments_behind_a_damaged_one_are_set_aside(tmp_path: Path) -> None:
-    """A hole in the middle ends the log there; later segments are kept as .cut files and counted."""
+def test_segments_after_a_corrupt_one_are_renamed_to_cut(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
     fill(partition, 30, size=500)
     bases = [segment.base_offset for segment in partition.segments]
@@ -146,8 +139,7 @@ def test_segments_behind_a_damaged_one_are_set_aside(tmp_path: Path) -> None:
     assert make_partition(tmp_path / "t-0", segment_bytes=4096).next_offset == bases[2]
 
 
-def test_an_offset_is_never_given_twice_below_the_log_start(tmp_path: Path) -> None:
-    """When the disk lost segments that the catalog knows as deleted, the log goes on at its log start."""
+def test_log_resumes_at_the_log_start_offset_if_segments_were_lost(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     fill(partition, 3)
     crash(partition)
@@ -157,8 +149,7 @@ def test_an_offset_is_never_given_twice_below_the_log_start(tmp_path: Path) -> N
     assert make_partition(tmp_path / "t-0", log_start_offset=50).next_offset == 50
 
 
-def test_a_seal_left_of_an_earlier_segment_is_not_relied_on(tmp_path: Path) -> None:
-    """A new segment never inherits a seal that was written for another file of its name."""
+def test_new_segment_does_not_inherit_a_stale_summary(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
     fill(partition, 30, size=500)
     second = partition.segments[1]
@@ -177,8 +168,7 @@ def test_a_seal_left_of_an_earlier_segment_is_not_relied_on(tmp_path: Path) -> N
     assert found.segments[1].next_offset == end
 
 
-def test_deleted_segments_that_a_loss_of_power_brought_back_hide_nothing(tmp_path: Path) -> None:
-    """Of several deletions the disk may have forgotten some: what is below the log start goes, the rest is read."""
+def test_deleted_segments_that_reappear_after_a_power_loss_are_removed(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=100)
     for number in range(5):
         batch = make_batch([b"%d" % number * 50])
@@ -195,9 +185,7 @@ def test_deleted_segments_that_a_loss_of_power_brought_back_hide_nothing(tmp_pat
     partition.close()
 
 
-def test_a_segment_has_room_at_its_end_while_it_is_written_to(tmp_path: Path) -> None:
-    """So that a sync need not write a new length; what is left of it goes when the segment is complete, or at the next
-    start, and is no damage."""
+def test_preallocated_zeros_are_trimmed_and_not_counted_as_damage(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     fill(partition, 2)
     path, size = segment_path(tmp_path / "t-0", 0), partition.segments[-1].size

@@ -1,4 +1,4 @@
-"""The shape of requests: what a count or a length says is checked before anything is made of it."""
+"""Tests for checking a request's counts and lengths before it is decoded."""
 
 from __future__ import annotations
 
@@ -25,12 +25,11 @@ COMPACT: Plan = (Array(compact=True, nullable=False, element=(Text(False, True, 
 
 
 def body(count: int, rest: bytes = b"") -> bytes:
-    """Bytes for PLAN with an array of `count`."""
+    """Build bytes that match PLAN, with an array of `count` elements."""
     return struct.pack(">ih2si", 1, 2, b"ab", count) + rest
 
 
-def test_what_fits_is_taken() -> None:
-    """Nested arrays, null where it may be, and whatever follows."""
+def test_valid_request_is_accepted() -> None:
     one = struct.pack(">h1sii", 1, b"x", 1, 7)
     for data in (body(2, one * 2), body(-1), body(0), body(0, b"more")):
         assert check_shape(PLAN, memoryview(data), 0) == 0
@@ -59,14 +58,12 @@ def test_what_fits_is_taken() -> None:
         (COMPACT, bytes([TAGGED_MAX + 2]) + b"\x01\x01\x05\x00" * (TAGGED_MAX + 1), f"more than {TAGGED_MAX} places"),
     ],
 )
-def test_what_does_not_is_refused_with_the_reason(plan: Plan, data: bytes, reason: str) -> None:
-    """Counts and lengths that lie, ends that come early, null where none belongs, numbers without an end."""
+def test_malformed_request_is_rejected_with_the_reason(plan: Plan, data: bytes, reason: str) -> None:
     with pytest.raises(DecodeError, match=reason):
         check_shape(plan, memoryview(data), 0)
 
 
-def test_the_walk_ends_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each of as many elements as are allowed is read once; one more is refused before any is looked at."""
+def test_validation_reads_each_element_once_and_rejects_too_many_upfront(monkeypatch: pytest.MonkeyPatch) -> None:
     data = memoryview(struct.pack(">ih2si", 1, 2, b"ab", ELEMENTS_MAX) + struct.pack(">hi", 0, 0) * ELEMENTS_MAX)
     read_size, positions = request_validation._Walk._size, []
 
@@ -83,6 +80,5 @@ def test_the_walk_ends_soon(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(positions) < 10
 
 
-def test_neighbouring_numbers_are_joined() -> None:
-    """So that a structure of numbers is one step."""
+def test_adjacent_fixed_size_fields_are_merged() -> None:
     assert joined([2, 4, STRING, 1, 8]) == (6, STRING, 9)

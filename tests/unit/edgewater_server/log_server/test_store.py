@@ -1,4 +1,4 @@
-"""The store: topics and their settings, limits, deletion that survives a crash, one process per directory."""
+"""Tests for the store: topics, settings, limits, crash-safe deletion and the directory lock."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .log_records import make_batch, sync
 
 @contextmanager
 def store_in(directory: Path, **settings: object) -> Iterator[Store]:
-    """A store whose rounds the test runs by hand."""
+    """Open a store whose sync rounds the test runs by hand."""
     loop = asyncio.new_event_loop()
     durability = Durability(loop)
     try:
@@ -37,12 +37,11 @@ def store_in(directory: Path, **settings: object) -> Iterator[Store]:
 
 
 def code_of(error: pytest.ExceptionInfo[ProtocolError]) -> Code:
-    """The protocol's code."""
+    """Return the Kafka error code of the caught exception."""
     return error.value.code
 
 
-def test_topics_survive_a_restart_with_their_ids(tmp_path: Path) -> None:
-    """Name, id, partitions, settings, records and log start are found again."""
+def test_topic_keeps_its_id_settings_and_records_across_a_restart(tmp_path: Path) -> None:
     with store_in(tmp_path) as store:
         topic = store.create_topic("t", 2, {"message.timestamp.type": "LogAppendTime", "retention.ms": None})
         identity, cluster = topic.id, store.catalog.cluster_id
@@ -57,8 +56,7 @@ def test_topics_survive_a_restart_with_their_ids(tmp_path: Path) -> None:
         assert topic.partitions[1].log_start_offset == 3
 
 
-def test_a_topic_created_again_is_another_one(tmp_path: Path) -> None:
-    """Deleting takes records, settings and offsets with it; the new topic has a new id and begins at 0."""
+def test_recreated_topic_has_a_new_id_and_no_records_or_offsets(tmp_path: Path) -> None:
     with store_in(tmp_path) as store:
         first = store.create_topic("t", 1, {}).id
         store.append("t", 0, make_batch([b"x"]), 0)
@@ -73,8 +71,7 @@ def test_a_topic_created_again_is_another_one(tmp_path: Path) -> None:
         assert again.partitions[0].next_offset == 0
 
 
-def test_a_crash_between_deleting_and_removing_files(tmp_path: Path) -> None:
-    """Directories of a topic whose deletion was durable are removed on the next start."""
+def test_directories_of_a_deleted_topic_are_removed_after_a_crash(tmp_path: Path) -> None:
     with store_in(tmp_path) as store:
         store.create_topic("t", 2, {})
     catalog = Catalog(tmp_path)
@@ -86,8 +83,7 @@ def test_a_crash_between_deleting_and_removing_files(tmp_path: Path) -> None:
         assert store.catalog.doomed() == []
 
 
-def test_foreign_directories_are_left_alone(tmp_path: Path) -> None:
-    """A directory that the catalog does not know is neither taken nor removed."""
+def test_unknown_directory_is_neither_reused_nor_removed(tmp_path: Path) -> None:
     (tmp_path / "t-0").mkdir()
     with store_in(tmp_path) as store, pytest.raises(ProtocolError) as caught:
         store.create_topic("t", 1, {})
@@ -96,15 +92,13 @@ def test_foreign_directories_are_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a/b", "a b", "ä", "x" * 250])
-def test_names_that_are_no_topics(tmp_path: Path, name: str) -> None:
-    """Names outside of Kafka's rules never reach the file system."""
+def test_invalid_topic_name_is_rejected(tmp_path: Path, name: str) -> None:
     with store_in(tmp_path) as store, pytest.raises(ProtocolError) as caught:
         store.create_topic(name, 1, {})
     assert code_of(caught) is Code.INVALID_TOPIC_EXCEPTION
 
 
-def test_limits(tmp_path: Path) -> None:
-    """Partitions, message size and bytes are bounded, each with its own code."""
+def test_each_limit_rejects_with_its_own_error_code(tmp_path: Path) -> None:
     with store_in(tmp_path, partitions_max=3, bytes_max=400, message_bytes_max=1024) as store:
         store.create_topic("t", 2, {})
         for call, code in (
@@ -128,8 +122,7 @@ def test_limits(tmp_path: Path) -> None:
         assert code_of(caught) is Code.KAFKA_STORAGE_ERROR
 
 
-def test_deleting_records_makes_room(tmp_path: Path) -> None:
-    """At bytes_max appends are refused until records are deleted."""
+def test_full_log_accepts_appends_again_after_records_are_deleted(tmp_path: Path) -> None:
     with store_in(tmp_path, bytes_max=1000, segment_bytes=4096) as store:
         partition = store.create_topic("t", 1, {}).partitions[0]
         store.append("t", 0, make_batch([b"x" * 1000]), 0)
@@ -144,9 +137,10 @@ def test_deleting_records_makes_room(tmp_path: Path) -> None:
         sync(partition)
 
 
-def test_a_full_log_has_room_again_when_all_but_the_last_records_are_deleted(tmp_path: Path) -> None:
-    """Workers keep one record of each partition, and a file that is still written to stays: with files of 64 MiB a log
-    with a lower `bytes_max` would be full for ever."""
+def test_full_log_frees_space_when_all_but_the_last_records_are_deleted(tmp_path: Path) -> None:
+    """Workers keep one record per partition, and an active segment cannot be deleted. With 64 MiB segments, a log with
+    a lower `bytes_max` would stay full forever.
+    """
     with store_in(tmp_path, bytes_max=200_000) as store:
         partitions = [*store.create_topic("t", 2, {}).partitions, *store.create_topic("u", 1, {}).partitions]
         for each in itertools.cycle(partitions):
@@ -160,8 +154,7 @@ def test_a_full_log_has_room_again_when_all_but_the_last_records_are_deleted(tmp
         assert store.usage.bytes < 100_000
 
 
-def test_partitions_are_added(tmp_path: Path) -> None:
-    """More partitions keep the old ones' records, and are there after a restart."""
+def test_added_partitions_survive_a_restart(tmp_path: Path) -> None:
     with store_in(tmp_path) as store:
         store.create_topic("t", 1, {})
         store.create_partitions("t", 3)
@@ -169,8 +162,8 @@ def test_partitions_are_added(tmp_path: Path) -> None:
         assert len(store.topics["t"].partitions) == 3
 
 
-def test_a_deletion_that_fails_half_way_takes_no_more_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next upkeep removes the topic's directories: what would be appended until then would be gone."""
+def test_partly_deleted_topic_rejects_appends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Maintenance is about to remove the topic's directories, so such appends would be lost."""
 
     def full(_: str) -> None:
         raise sqlite3.OperationalError("disk is full")
@@ -188,8 +181,7 @@ def test_a_deletion_that_fails_half_way_takes_no_more_records(tmp_path: Path, mo
         assert not [*tmp_path.glob("t-*")]
 
 
-def test_settings_of_a_topic_count_at_once(tmp_path: Path) -> None:
-    """A changed max.message.bytes and timestamp type are used by the next append."""
+def test_changed_topic_settings_apply_to_the_next_append(tmp_path: Path) -> None:
     with store_in(tmp_path) as store:
         store.create_topic("t", 1, {})
         store.set_configs("t", {"max.message.bytes": "100", "message.timestamp.type": "LogAppendTime"})
@@ -201,8 +193,7 @@ def test_settings_of_a_topic_count_at_once(tmp_path: Path) -> None:
         sync(store.topics["t"].partitions[0])
 
 
-def test_one_process_per_directory(tmp_path: Path) -> None:
-    """A second one is told who holds it, and what to do."""
+def test_second_store_on_a_directory_is_rejected_with_the_holders_pid(tmp_path: Path) -> None:
     with (
         store_in(tmp_path),
         pytest.raises(StopError, match=r"in use by process \d+; stop that process"),
@@ -211,8 +202,7 @@ def test_one_process_per_directory(tmp_path: Path) -> None:
         pass
 
 
-def test_producer_ids_are_never_given_twice(tmp_path: Path) -> None:
-    """Also not after a crash in the middle of a reserved block."""
+def test_producer_ids_are_unique_across_restarts(tmp_path: Path) -> None:
     given: list[int] = []
     for _ in range(3):
         catalog = Catalog(tmp_path)
@@ -221,8 +211,7 @@ def test_producer_ids_are_never_given_twice(tmp_path: Path) -> None:
     assert len(set(given)) == len(given)
 
 
-def test_a_full_disk_under_the_catalog(tmp_path: Path) -> None:
-    """A change that SQLite has no room for never happened, is an alarm, and the next one is taken; no id twice."""
+def test_catalog_change_on_a_full_disk_is_rolled_back_and_alerted(tmp_path: Path) -> None:
     with store_in(tmp_path) as store:
         store.create_topic("t", 1, {})
         connection = store.catalog._connection
@@ -250,8 +239,7 @@ def test_a_full_disk_under_the_catalog(tmp_path: Path) -> None:
         assert store.topics["t"].partitions[0].log_start_offset == 1
 
 
-def test_producer_ids_that_could_not_be_reserved_are_not_given(tmp_path: Path) -> None:
-    """When the block of ids is not durable nobody gets one of it, also not the next who asks."""
+def test_producer_ids_are_not_issued_if_their_reservation_fails(tmp_path: Path) -> None:
     catalog = Catalog(tmp_path)
     catalog._connection.execute("PRAGMA query_only = 1")
     for _ in range(2):
@@ -265,8 +253,7 @@ def test_producer_ids_that_could_not_be_reserved_are_not_given(tmp_path: Path) -
     catalog.close()
 
 
-def test_a_topic_without_room_for_its_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is not half there: the client is told, and may make it again when there is room."""
+def test_topic_creation_on_a_full_disk_is_rolled_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with store_in(tmp_path) as store:
         with monkeypatch.context() as patched:
             make = Path.mkdir
@@ -284,8 +271,7 @@ def test_a_topic_without_room_for_its_directories(tmp_path: Path, monkeypatch: p
         assert len(store.create_topic("t", 2, {}).partitions) == 2
 
 
-def test_an_append_without_room_is_an_alarm_until_there_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While rolling or while writing: the client is told, and the alarm goes with the first append that is taken."""
+def test_append_on_a_full_disk_alerts_until_the_next_success(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for refused in ("open", "pwritev"):
         with store_in(tmp_path / refused, segment_bytes=4096) as store:
             partition = store.create_topic("t", 1, {}).partitions[0]
@@ -307,15 +293,13 @@ def test_an_append_without_room_is_an_alarm_until_there_is(tmp_path: Path, monke
             sync(partition)
 
 
-def test_a_catalog_that_is_none(tmp_path: Path) -> None:
-    """A damaged catalog, or one of a later version, stops the process with a message."""
+def test_corrupt_or_newer_catalog_raises_stop_error(tmp_path: Path) -> None:
     (tmp_path / "catalog.sqlite").write_bytes(b"not a database" * 100)
     with pytest.raises(StopError, match="restore it"):
         Catalog(tmp_path)
 
 
-def test_offsets_of_groups(tmp_path: Path) -> None:
-    """A later commit replaces the earlier one of its partition; groups are kept apart and can be deleted."""
+def test_committed_offsets_are_replaced_and_deleted_per_group(tmp_path: Path) -> None:
     offsets = Offsets(tmp_path)
     offsets.commit("g", [CommittedOffset("t", 0, 5), CommittedOffset("t", 1, 6, 0, "note")])
     offsets.commit("g", [CommittedOffset("t", 0, 7)])
@@ -331,8 +315,7 @@ def test_offsets_of_groups(tmp_path: Path) -> None:
     offsets.close()
 
 
-def test_topic_settings_are_checked() -> None:
-    """Known names with allowed values pass, everything else is INVALID_CONFIG naming the setting."""
+def test_invalid_topic_setting_is_rejected_by_name() -> None:
     assert check_configs({"cleanup.policy": "compact,delete", "retention.ms": "-1", "segment.ms": None}) == {
         "cleanup.policy": "compact,delete",
         "retention.ms": "-1",
@@ -352,8 +335,7 @@ def test_topic_settings_are_checked() -> None:
         assert code_of(caught) is Code.INVALID_CONFIG
 
 
-def test_defaults_are_known_settings() -> None:
-    """What DescribeConfigs reports as default could be set as well, and has a type."""
+def test_topic_defaults_are_valid_settings_with_known_types() -> None:
     values = defaults(LogSettings())
     assert check_configs(values) == values
     assert values.keys() <= CONFIG_TYPES.keys()

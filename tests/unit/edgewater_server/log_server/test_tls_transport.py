@@ -1,4 +1,4 @@
-"""TLS before a connection of the log: services come in, and a handshake holds nothing for long."""
+"""Tests for the log's mutual TLS: who is accepted, and the limits on handshakes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PLACES = 2
 
 
 class Wire(asyncio.Transport):
-    """A socket that keeps what is written until the client takes it."""
+    """A fake socket that buffers written bytes until the client reads them."""
 
     def __init__(self) -> None:
         super().__init__({"peername": ("10.0.0.7", 5)})
@@ -48,7 +48,7 @@ class Wire(asyncio.Transport):
 
 
 class Echo:
-    """In the place of a `Connection`: answers what it is sent, and reads `room` bytes until it is given more."""
+    """A fake connection that echoes its input, and pauses reading after `room` bytes."""
 
     def __init__(self) -> None:
         self.room = 1 << 20
@@ -76,7 +76,7 @@ class Echo:
 
 
 class Client:
-    """One client's end and the guard that it meets, without a network."""
+    """A TLS client wired directly to the server's protocol object, without a network."""
 
     def __init__(self, gate: Gate, context: ssl.SSLContext | None) -> None:
         self.wire, self.echo = Wire(), Echo()
@@ -87,7 +87,7 @@ class Client:
             self.tls = context.wrap_bio(self._in, self._out, server_hostname="127.0.0.1")
 
     def send(self, data: bytes) -> None:
-        """Bytes as they are, in the pieces that the socket reads, while it reads."""
+        """Deliver raw bytes to the server in socket-sized chunks, for as long as it reads."""
         while data and self.wire.reads and not self.wire.closed:
             buffer = self.guard.get_buffer(-1)
             size = min(len(buffer), len(data))
@@ -96,13 +96,13 @@ class Client:
             self.guard.buffer_updated(size)
 
     def exchange(self) -> None:
-        """What either side has for the other."""
+        """Deliver the pending bytes in both directions."""
         self.send(self._out.read())
         self._in.write(self.wire.written)
         self.wire.written = b""
 
     def connect(self) -> None:
-        """The handshake, as far as it comes; the alert of a refusal is an ssl.SSLError."""
+        """Run the handshake as far as possible. A rejection alert raises ssl.SSLError."""
         for _ in range(4):
             try:
                 self.tls.do_handshake()
@@ -112,7 +112,7 @@ class Client:
         self.exchange()
 
     def ask(self, data: bytes) -> bytes:
-        """Send, and take what is answered."""
+        """Send data, and return the response."""
         self.tls.write(data)
         self.exchange()
         found = b""
@@ -125,13 +125,13 @@ class Client:
 
 @pytest.fixture(scope="module")
 def ca() -> Authority:
-    """Whom the log trusts."""
+    """The CA that the log trusts."""
     return Authority()
 
 
 @pytest.fixture
 def gate(ca: Authority, tmp_path: Path) -> Iterator[Gate]:
-    """That of a log with two places."""
+    """The TLS admission of a log that allows two connections."""
     loop = asyncio.new_event_loop()
     connections = Connections(LogSettings(connections_max=PLACES))
     yield Gate(ca.identity(tmp_path / "log", "service:log"), "127.0.0.1", connections, loop)
@@ -139,12 +139,11 @@ def gate(ca: Authority, tmp_path: Path) -> Iterator[Gate]:
 
 
 def counted(gate: Gate, kind: Kind) -> int:
-    """How often that was complained of."""
+    """Return the number of violations of this kind."""
     return gate.connections.complaints.counts()[kind.counter]
 
 
-def test_a_service_is_heard_and_answered(ca: Authority, gate: Gate, tmp_path: Path) -> None:
-    """What it sends comes out as it was, in whatever pieces; a connection that stops reading loses nothing."""
+def test_service_data_passes_through_unchanged_across_pauses(ca: Authority, gate: Gate, tmp_path: Path) -> None:
     client = Client(gate, client_context(ca.identity(tmp_path / "bridge", "service:bridge")))
     client.connect()
     assert not gate.arriving
@@ -159,8 +158,8 @@ def test_a_service_is_heard_and_answered(ca: Authority, gate: Gate, tmp_path: Pa
     assert client.echo.taken == data + b"x" * 5000
 
 
-def test_what_a_client_sends_before_it_leaves_counts(ca: Authority, gate: Gate, tmp_path: Path) -> None:
-    """An append without acknowledgement and the end of TLS come in one piece."""
+def test_data_that_arrives_with_the_tls_close_is_delivered(ca: Authority, gate: Gate, tmp_path: Path) -> None:
+    """A producer with acks=0 may send its last batch and close in one packet."""
     client = Client(gate, client_context(ca.identity(tmp_path / "bridge", "service:bridge")))
     client.connect()
     client.tls.write(b"the last words")
@@ -171,8 +170,9 @@ def test_what_a_client_sends_before_it_leaves_counts(ca: Authority, gate: Gate, 
     assert client.echo.ended
 
 
-def test_a_device_is_refused(ca: Authority, gate: Gate, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Its certificate is good, and of the same authority; the log says whose it is and where devices belong."""
+def test_device_certificate_is_rejected_with_its_name(
+    ca: Authority, gate: Gate, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     client = Client(gate, client_context(ca.identity(tmp_path / "pump", "pump")))
     client.connect()
     assert client.wire.closed
@@ -189,10 +189,9 @@ def test_a_device_is_refused(ca: Authority, gate: Gate, tmp_path: Path, caplog: 
         ("revoked", "CERTIFICATE_REVOKED", "its certificate was revoked"),
     ],
 )
-def test_a_certificate_that_is_not_accepted(
+def test_invalid_certificate_is_logged_and_gets_a_tls_alert(
     who: str, told: str, said: str, ca: Authority, gate: Gate, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The log says why, and tells the client with TLS's own alert before it closes."""
     signer = Authority("other") if who == "stranger" else ca
     identity = signer.identity(tmp_path / who, "service:bridge", expired=who == "expired", trusts=ca)
     context = client_context(identity)
@@ -210,18 +209,16 @@ def test_a_certificate_that_is_not_accepted(
     assert counted(gate, Kind.UNIDENTIFIED) == 1
 
 
-def test_plain_text_is_refused(gate: Gate, caplog: pytest.LogCaptureFixture) -> None:
-    """A client without TLS is told apart from damage by its first byte."""
+def test_plain_text_client_is_rejected_with_a_hint(gate: Gate, caplog: pytest.LogCaptureFixture) -> None:
     client = Client(gate, None)
     client.send(bytes.fromhex("0000000a001200000000"))
     assert client.wire.closed
     assert "is not TLS; the client needs a certificate" in caplog.text
 
 
-def test_a_half_open_handshake_gives_its_place_to_who_needs_it(
+def test_oldest_handshake_is_evicted_at_the_connection_limit(
     ca: Authority, gate: Gate, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """With every place taken by silent ones the longest there goes, and a service comes in at once."""
     silent = [Client(gate, None) for _ in range(PLACES)]
     client = Client(gate, client_context(ca.identity(tmp_path / "bridge", "service:bridge")))
     assert [each.wire.closed for each in silent] == [True, False]
@@ -230,8 +227,7 @@ def test_a_half_open_handshake_gives_its_place_to_who_needs_it(
     assert "handshake was evicted" in caplog.text
 
 
-def test_a_half_open_handshake_ends(gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After HANDSHAKE_S, whoever else is there."""
+def test_unfinished_handshake_times_out(gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
     due: list[tuple[float, Any]] = []
     monkeypatch.setattr(gate.loop, "call_later", lambda s, call, *words: due.append((s, lambda: call(*words))))
     client = Client(gate, None)
@@ -243,8 +239,9 @@ def test_a_half_open_handshake_ends(gate: Gate, monkeypatch: pytest.MonkeyPatch)
     assert counted(gate, Kind.STALLED) == 1
 
 
-def test_a_renewed_identity_counts_from_the_next_connection_on(ca: Authority, gate: Gate, tmp_path: Path) -> None:
-    """And one that is broken is an alarm, while the log goes on with what it had."""
+def test_renewed_certificate_is_reloaded_and_a_broken_one_raises_an_alert(
+    ca: Authority, gate: Gate, tmp_path: Path
+) -> None:
     first = gate.context
     ca.identity(tmp_path / "log", "service:log")
     gate.refresh()
@@ -259,8 +256,7 @@ def test_a_renewed_identity_counts_from_the_next_connection_on(ca: Authority, ga
     assert client.ask(b"hello") == b"hello"
 
 
-def test_an_identity_that_names_another_host_is_an_error_at_the_start(ca: Authority, tmp_path: Path) -> None:
-    """Rather than at each client."""
+def test_certificate_for_another_host_is_rejected_at_startup(ca: Authority, tmp_path: Path) -> None:
     identity = ca.identity(tmp_path / "log", "service:log", hosts=["log.lan"])
     connections = Connections(LogSettings())
     with pytest.raises(SettingsError, match=r"at 127\.0\.0\.1: its certificate does not name this address"):

@@ -1,4 +1,4 @@
-"""What `edgewater up FILE...` takes a file for, by its source alone."""
+"""Tests for detecting whether a file given to `edgewater up` holds functions or a job."""
 
 from __future__ import annotations
 
@@ -35,15 +35,13 @@ JOB = "from edgewater import Job\n\njob = Job('alerts')\n"
         (FUNCTION + JOB, {"function", "job"}),
     ],
 )
-def test_what_a_file_is(tmp_path: Path, source: str, kinds: set[str]) -> None:
-    """Names as they are imported, and a WSGI application wherever a module binds it."""
+def test_file_kind_is_detected_from_imports_and_wsgi_names(tmp_path: Path, source: str, kinds: set[str]) -> None:
     file = tmp_path / "mine.py"
     file.write_text(source)
     assert kinds_of(file) == kinds
 
 
-def test_a_query_is_a_job(tmp_path: Path) -> None:
-    """By the end of its name, and not read as Python."""
+def test_sql_file_is_a_job(tmp_path: Path) -> None:
     (file := tmp_path / "means.sql").write_text("SELECT avg(value) FROM readings")
     assert sorted_files(UpOptions(directory=tmp_path, files=(file,))).jobs == (file,)
     assert sorted_files(UpOptions(directory=tmp_path, jobs=(file,))).jobs == (file,)
@@ -60,16 +58,14 @@ def test_a_query_is_a_job(tmp_path: Path) -> None:
         "def make():\n    app = 1\nclass A:\n    app = make()",
     ],
 )
-def test_a_file_that_is_nothing_of_it_is_refused_with_what_was_looked_for(tmp_path: Path, source: str) -> None:
-    """Before anything starts, and without running it."""
+def test_file_with_nothing_to_run_is_rejected_with_what_was_expected(tmp_path: Path, source: str) -> None:
     file = tmp_path / "mine.py"
     file.write_text(source + "\nraise SystemExit('this was run')")
     with pytest.raises(StopError, match=r"(?s)mine\.py has nothing to run.*@every.*@on_topic.*WSGI.*Job.*--jobs"):
         Up(UpOptions(directory=tmp_path, files=(file,)))
 
 
-def test_files_are_sorted_to_those_that_options_name(tmp_path: Path) -> None:
-    """A file that an option names too runs once; one with both runs as both."""
+def test_classified_files_are_merged_with_explicit_options_without_duplicates(tmp_path: Path) -> None:
     boiler, alerts, both = (tmp_path / name for name in ("boiler.py", "alerts.py", "both.py"))
     for file, source in ((boiler, FUNCTION), (alerts, JOB), (both, FUNCTION + JOB)):
         file.write_text(source)

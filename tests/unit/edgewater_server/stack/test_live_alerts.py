@@ -1,4 +1,4 @@
-"""What `edgewater up` says while it runs: troubles at once, then now and then, and when they are over."""
+"""Tests for when `edgewater up` prints, repeats and resolves problems."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ def _document(
     return observe(Observed("data", NOW_S, files, dict.fromkeys(files, True), {}, {}), None)
 
 
-def test_the_first_error_is_told_at_once_and_then_a_count_now_and_then() -> None:
-    """An hour of failures each second is a handful of lines."""
+def test_function_error_is_printed_immediately_and_repeated_with_backoff() -> None:
     watch = TroubleWatch()
     said: list[tuple[int, str]] = []
     for second in range(3600):
@@ -38,8 +37,7 @@ def test_the_first_error_is_told_at_once_and_then_a_count_now_and_then() -> None
     assert [second for second, _ in said] == [0, 60, 180, 420, 900, 1860]
 
 
-def test_it_says_when_it_works_again() -> None:
-    """Not before it has worked for some seconds."""
+def test_recovery_is_printed_after_the_quiet_period() -> None:
     watch = TroubleWatch()
     watch.new(_document("no", failed=1, calls=1), 0)
     assert watch.new(_document(failed=1, calls=2), 1) == []
@@ -48,15 +46,13 @@ def test_it_says_when_it_works_again() -> None:
     assert watch.new(_document("no", failed=2, calls=100), 101) == ["function boiler fails: no"]
 
 
-def test_what_fails_now_and_then_is_no_flood() -> None:
-    """A function that fails every tenth second for an hour."""
+def test_flapping_problem_prints_few_lines() -> None:
     watch = TroubleWatch()
     said = [watch.new(_document("no" if second % 10 == 0 else "", failed=1, calls=9), second) for second in range(3600)]
     assert 3 < sum(map(len, said)) < 15
 
 
-def test_a_part_that_was_started_again_has_not_proved_anything() -> None:
-    """Its function is not said to work before it was called; another version's error is told at once."""
+def test_restart_is_not_reported_as_recovery_and_new_errors_print_immediately() -> None:
     watch = TroubleWatch()
     watch.new(_document("no", failed=1, calls=1), 0)
     assert watch.new(_document(pid=7), 30) == []
@@ -64,8 +60,7 @@ def test_a_part_that_was_started_again_has_not_proved_anything() -> None:
     assert watch.new(_document("hm", failed=1, calls=1, pid=7, version="2"), 32) == ["function boiler fails: hm"]
 
 
-def test_what_may_pass_is_told_when_it_lasts() -> None:
-    """A worker waits for its lake: a moment is not worth a line."""
+def test_transient_problem_is_printed_only_after_the_grace_period() -> None:
     watch = TroubleWatch()
     assert watch.new(_document(waiting_for="the lake"), 0) == []
     assert watch.new(_document(), 1) == []

@@ -1,4 +1,4 @@
-"""What `edgewater up` says once everything runs."""
+"""Tests for the startup banner of `edgewater up`."""
 
 from __future__ import annotations
 
@@ -33,8 +33,7 @@ def _said(**others: object) -> set[str]:
         ({"mqtt_host": "192.0.2.1"}, "MQTT mqtt://127.0.0.1:1884 (other machines: mqtts://192.0.2.1:1884)"),
     ],
 )
-def test_each_part_has_its_line(others: dict[str, object], line: str) -> None:
-    """Where there is such a part, and only there."""
+def test_banner_has_a_line_only_for_services_that_exist(others: dict[str, object], line: str) -> None:
     assert "status edgewater status --dir 'my data'" in _said()
     assert line not in _said()
     assert line in _said(**others)

@@ -1,4 +1,4 @@
-"""The supervisor with children of a line each: readiness, restarts, what ends it, the order of the end."""
+"""Tests for the supervisor, with one-line child programs: readiness, restarts, fatal failures and shutdown order."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _STAY = "time.sleep(3600)"
 
 
 class World:
-    """A supervisor, and what it told."""
+    """A supervisor and the events that it reported."""
 
     def __init__(self, directory: Path) -> None:
         self.told: list[str] = []
@@ -35,7 +35,7 @@ class World:
         self.supervisor = Supervisor(self.run_dir, self.told.append)
 
     def service(self, name: str, then: str = _STAY, first: str = "pass", **fields: object) -> Service:
-        """A program that does `first`, is ready, and does `then`."""
+        """Build a service that runs `first`, becomes ready, and runs `then`."""
         code = _READY.format(run=str(self.run_dir), name=name, then=then, first=first)
         return Service(name, [sys.executable, "-c", code], **fields)  # type: ignore[arg-type]
 
@@ -45,15 +45,14 @@ class World:
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
-    """Back-off is short; every child is ended."""
+    """A supervisor with a short backoff, whose children are stopped after the test."""
     monkeypatch.setattr("edgewater_server.stack.supervisor._BACKOFF", Backoff(0.01, 0.02))
     found = World(tmp_path)
     with found.supervisor:
         yield found
 
 
-def test_a_killed_child_is_started_again_and_both_are_told(world: World) -> None:
-    """How it ended, and that its next process is ready."""
+def test_killed_child_is_restarted_and_both_events_are_reported(world: World) -> None:
     world.supervisor.start(world.service("part"))
     first = world.supervisor.wait_ready("part", DEADLINE_S)["pid"]
     os.kill(first, signal.SIGKILL)
@@ -64,8 +63,7 @@ def test_a_killed_child_is_started_again_and_both_are_told(world: World) -> None
     assert world.supervisor.services["part"].restarts == 1
 
 
-def test_what_takes_longer_than_a_moment_is_told(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With what the part itself waits for, where it says so."""
+def test_slow_start_is_reported_with_what_the_child_waits_for(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("edgewater_server.stack.supervisor.MOMENT_S", 0.2)
     # Each is ready once the wait has been reported.
     world.supervisor.start(world.service("slow"))
@@ -80,8 +78,7 @@ def test_what_takes_longer_than_a_moment_is_told(world: World, monkeypatch: pyte
         world.supervisor.wait_ready("slow", 0.1, lambda _status: False)
 
 
-def test_one_that_is_a_persons_is_tried_once_and_its_own_words_are_shown(world: World) -> None:
-    """Only what this very process wrote, not what is in its log from before."""
+def test_child_with_one_attempt_fails_with_only_its_own_log_output(world: World) -> None:
     world.supervisor.log_path("job").write_text("an old line\n")
     world.supervisor.start(
         Service("job", [sys.executable, "-c", "import sys; sys.exit('job.py:7: no')"], first_tries=1)
@@ -90,16 +87,14 @@ def test_one_that_is_a_persons_is_tried_once_and_its_own_words_are_shown(world: 
         world.supervisor.wait_ready("job", DEADLINE_S)
 
 
-def test_the_message_of_a_command_is_the_reason(world: World) -> None:
-    """What it said to a person last, without the rest of its log."""
+def test_childs_error_message_is_shown_instead_of_its_log(world: World) -> None:
     code = "import sys; print('INFO begins', file=sys.stderr); sys.exit('edgewater: job.py:7: fix the file')"
     world.supervisor.start(Service("job", [sys.executable, "-c", code], first_tries=1))
     with pytest.raises(StopError, match=r"^job ended with exit status 1: job\.py:7: fix the file$"):
         world.supervisor.wait_ready("job", DEADLINE_S)
 
 
-def test_a_command_line_that_is_not_understood_is_not_tried_again(world: World) -> None:
-    """Exit status 2."""
+def test_usage_error_is_not_retried(world: World) -> None:
     world.supervisor.start(Service("part", [sys.executable, "-c", "import sys; sys.exit(2)"]))
     with pytest.raises(StopError, match="exit status 2"):
         world.supervisor.wait_ready("part", DEADLINE_S)
@@ -107,8 +102,7 @@ def test_a_command_line_that_is_not_understood_is_not_tried_again(world: World) 
 
 
 @pytest.mark.slow
-def test_one_that_is_ready_and_dies_over_and_over_ends_it(world: World) -> None:
-    """Being ready for a moment does not make it well."""
+def test_child_that_keeps_exiting_after_becoming_ready_stops_the_supervisor(world: World) -> None:
     world.supervisor.start(world.service("part", "sys.exit(3)"))
     with pytest.raises(StopError, match=f"exit status 3 {RAPID_ENDS_MAX} times in a row"):
         until(lambda: world.supervisor.check() and False, what="the end of it")
@@ -154,8 +148,7 @@ def test_an_optional_service_that_cannot_be_spawned_is_retried(world: World) -> 
     assert service.restart
 
 
-def test_groups_are_ended_together_in_the_reverse_order(world: World, tmp_path: Path) -> None:
-    """Two that need a second each, of one group, need little more than one second."""
+def test_groups_stop_in_parallel_and_in_reverse_start_order(world: World, tmp_path: Path) -> None:
     ends = tmp_path / "ends"
     first = (
         "import signal; signal.signal(signal.SIGTERM, lambda *_: sys.exit("
@@ -170,8 +163,7 @@ def test_groups_are_ended_together_in_the_reverse_order(world: World, tmp_path: 
     assert all(service.process is None for service in world.supervisor.services.values())
 
 
-def test_a_second_interrupt_kills_what_is_left(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While one that does not end is waited for."""
+def test_second_interrupt_kills_the_remaining_children(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.supervisor.start(world.service("deaf", first="import signal; signal.signal(15, signal.SIG_IGN)"))
     pid = world.supervisor.wait_ready("deaf", DEADLINE_S)["pid"]
     process = world.supervisor.services["deaf"].process
@@ -194,8 +186,7 @@ def test_a_second_interrupt_kills_what_is_left(world: World, monkeypatch: pytest
     assert process.returncode == -signal.SIGKILL
 
 
-def test_a_long_log_is_put_aside_and_its_writer_goes_on(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One older file is kept."""
+def test_oversized_log_is_rotated(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("edgewater_server.stack.supervisor.LOG_BYTES_MAX", 100)
     world.supervisor.start(world.service("part", "[print('x' * 99, flush=True) for _ in range(2)]; " + _STAY))
     world.supervisor.wait_ready("part", DEADLINE_S)
@@ -207,8 +198,7 @@ def test_a_long_log_is_put_aside_and_its_writer_goes_on(world: World, monkeypatc
     assert path.with_suffix(".log.old").stat().st_size > 200
 
 
-def test_a_directory_that_cannot_be_made_is_a_clear_error(tmp_path: Path) -> None:
-    """Under a file, for instance."""
+def test_run_directory_that_cannot_be_created_raises_stop_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StopError, match="cannot make the directory"):
         Supervisor(tmp_path / "file" / "run")

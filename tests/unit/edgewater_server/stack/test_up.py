@@ -1,4 +1,4 @@
-"""`edgewater up` before anything starts: its options, names, what the agent's status says of loading, alarms."""
+"""Tests for `edgewater up` without running services: options, settings, startup checks and alerts."""
 
 from __future__ import annotations
 
@@ -33,8 +33,7 @@ def _parsed(*words: str) -> argparse.Namespace:
     return parser.parse_args(words)
 
 
-def test_files_may_be_given_together_or_one_by_one() -> None:
-    """Several values, and the option again."""
+def test_file_options_accept_several_values_and_can_be_repeated() -> None:
     found = _parsed("--functions", "a.py", "b.py", "--jobs", "j.py", "--functions", "c.py")
     assert found.functions == [Path("a.py"), Path("b.py"), Path("c.py")]
     assert found.jobs == [Path("j.py")]
@@ -42,15 +41,13 @@ def test_files_may_be_given_together_or_one_by_one() -> None:
 
 
 @pytest.mark.parametrize("port", ["-1", "65536", "x", "", "1.5", "٣"])
-def test_a_port_is_a_number_in_range(port: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """The message says which are."""
+def test_invalid_port_is_rejected(port: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         _parsed(f"--mqtt-port={port}")
     assert "is no port" in capsys.readouterr().err
 
 
-def test_each_job_has_a_worker_of_its_own_name() -> None:
-    """Also two files of one name, and one that is called as no file of ours may be."""
+def test_each_job_file_gets_a_unique_valid_worker_name() -> None:
     files = (Path("a/alarms.py"), Path("b/alarms.py"), Path("my job.py"))
     assert worker_names(files) == ["worker-alarms", "worker-alarms-2", "worker-my-job"]
 
@@ -65,16 +62,15 @@ def test_each_job_has_a_worker_of_its_own_name() -> None:
         ({"host": "192.0.2.1"}, StopError, "192.0.2.1"),
     ],
 )
-def test_what_can_be_checked_is_checked_before_anything_starts(
+def test_up_rejects_invalid_options_before_starting_services(
     tmp_path: Path, options: dict[str, Any], error: type[Exception], words: str
 ) -> None:
-    """Each with what was given."""
     with pytest.raises(error, match=words):
         Up(UpOptions(directory=tmp_path, **options))
 
 
-def test_an_age_that_is_none_is_found_first(tmp_path: Path) -> None:
-    """Not after the fifth start of a worker."""
+def test_up_rejects_invalid_retention_before_starting_services(tmp_path: Path) -> None:
+    """Otherwise the error would surface only after the worker had been restarted five times."""
     config = tmp_path / "c.toml"
     config.write_text("[worker]\nretention = 'readings=30 days'\n")
     with pytest.raises(SettingsError, match="'readings=30 days' is not TABLE=AGE"):
@@ -82,16 +78,14 @@ def test_an_age_that_is_none_is_found_first(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("section", ["mqtt", "log", "bridge", "worker", "agent"])
-def test_a_setting_of_any_part_that_does_not_exist_is_found_first(tmp_path: Path, section: str) -> None:
-    """Not when the part starts, in a log that nobody reads."""
+def test_up_rejects_an_unknown_setting_before_starting_services(tmp_path: Path, section: str) -> None:
     config = tmp_path / "c.toml"
     config.write_text(f"[{section}]\nnix = 1\n")
     with pytest.raises(SettingsError, match="nix"):
         Up(UpOptions(directory=tmp_path, config=config))
 
 
-def test_the_agents_status_says_whether_functions_are_loaded() -> None:
-    """One that failed before it had a version was not; one that failed later was."""
+def test_function_error_is_a_load_failure_only_before_it_has_a_version() -> None:
     running = {"name": "a", "version": "00ff", "last_error": ""}
     broken = {"name": "b.py", "version": "", "last_error": "SyntaxError (b.py:3)"}
     assert loading_failure({}) == (False, "")
@@ -101,8 +95,9 @@ def test_the_agents_status_says_whether_functions_are_loaded() -> None:
     assert loading_failure({"functions": [running, broken]}) == (False, "b.py: SyntaxError (b.py:3)")
 
 
-def test_the_settings_file_goes_before_what_the_stack_prefers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And so does the environment; every part is given the file."""
+def test_settings_file_and_environment_override_the_stacks_defaults(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     file = tmp_path / "c.toml"
     file.write_text("[worker]\nsession_timeout_s = 7\n[[mappings]]\nstream = 's'\n")
     found = Configuration(file)
@@ -124,8 +119,7 @@ def test_the_settings_file_goes_before_what_the_stack_prefers(tmp_path: Path, mo
 
 
 @pytest.mark.parametrize("content", [b"[worker", b"\xff"])
-def test_a_settings_file_that_is_no_toml_is_named(tmp_path: Path, content: bytes) -> None:
-    """With the line."""
+def test_invalid_toml_is_reported_with_file_and_line(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "c.toml"
     file.write_bytes(content)
     with pytest.raises(SettingsError, match=r"c\.toml:1: "):
@@ -144,14 +138,12 @@ def test_a_settings_file_that_is_no_toml_is_named(tmp_path: Path, content: bytes
         ("gateway.local", False, "gateway.local"),
     ],
 )
-def test_where_a_server_listens_is_where_clients_here_find_it(host: str, loopback: bool, shown: str) -> None:
-    """An address that means all of them is reached by loopback."""
+def test_local_clients_reach_a_wildcard_address_by_loopback(host: str, loopback: bool, shown: str) -> None:
     assert is_loopback(host) is loopback
     assert client_host(host) == shown
 
 
-def test_alarms_of_parts_are_printed_once_and_escaped(tmp_path: Path) -> None:
-    """A line each, whatever a device calls itself."""
+def test_service_alerts_are_printed_once_and_escaped(tmp_path: Path) -> None:
     out = io.StringIO()
     up = Up(UpOptions(directory=tmp_path), out)
     supervisor = up._stack.supervisor
@@ -166,24 +158,21 @@ def test_alarms_of_parts_are_printed_once_and_escaped(tmp_path: Path) -> None:
     assert re.fullmatch(r"\d\d:\d\d:\d\d  ALARM bridge: lost \\x1b\[2J\n", out.getvalue())
 
 
-def test_two_stacks_do_not_share_a_directory(tmp_path: Path) -> None:
-    """The demo's neither: the lock is the stack's."""
+def test_second_stack_in_a_directory_is_rejected(tmp_path: Path) -> None:
     with Stack(tmp_path), pytest.raises(StopError, match="in use"), Stack(tmp_path):
         pass
     with Stack(tmp_path):
         pass
 
 
-def test_alarms_with_and_without_times_are_read_and_anything_else_is_not() -> None:
-    """As parts write them, or as nobody does."""
+def test_alerts_are_parsed_with_or_without_time_and_malformed_ones_skipped() -> None:
     document = {"alarms": ["plain", {"at": 5, "text": "timed"}, {"at": "x", "text": "odd"}, {"text": 3}, 7, None]}
     assert alarms_of("p", document) == [Alarm("p", "plain", None), Alarm("p", "timed", 5.0), Alarm("p", "odd", None)]
     assert alarms_of("p", {}) == []
     assert alarms_of("p", {"alarms": "text"}) == []
 
 
-def test_each_alarm_is_new_once() -> None:
-    """By the part's count, which begins anew with its process; of more than it keeps, those it has."""
+def test_each_alert_is_new_once_and_the_count_resets_on_restart() -> None:
     watch = AlarmWatch()
     assert watch.new("p", {}) == []
     first = {"pid": 1, "alarms": ["a"], "alarm_count": 1}
@@ -204,16 +193,15 @@ def test_each_alarm_is_new_once() -> None:
         ("[mapping]\nmqtt_url = 'mqtt://house'\n", r"c\.toml:1 \[mapping\]: there is no \[\[mappings\]\] table"),
     ],
 )
-def test_what_up_cannot_follow_is_refused_with_its_line(tmp_path: Path, text: str, words: str) -> None:
-    """And with what to do instead: nothing in the file is passed over without a word."""
+def test_unsupported_setting_is_rejected_with_its_line(tmp_path: Path, text: str, words: str) -> None:
     config = tmp_path / "c.toml"
     config.write_text(text)
     with pytest.raises(SettingsError, match=words):
         Up(UpOptions(directory=tmp_path, config=config))
 
 
-def test_what_up_decides_itself_is_said_and_no_error(tmp_path: Path) -> None:
-    """A file for several machines may name their parts, and have sections for others."""
+def test_ignored_settings_give_warnings_instead_of_errors(tmp_path: Path) -> None:
+    """A file that several machines share may name their services and have sections for other servers."""
     config = tmp_path / "c.toml"
     config.write_text("[bridge]\nname = 'b'\n[kafka]\n")
     assert Configuration(config).check() == [
@@ -222,8 +210,9 @@ def test_what_up_decides_itself_is_said_and_no_error(tmp_path: Path) -> None:
     ]
 
 
-def test_parts_are_started_as_the_file_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The place of lake, log and spool, further brokers for the bridge, the brokers that functions send to."""
+def test_services_start_with_the_locations_and_brokers_of_the_settings_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     config = tmp_path / "c.toml"
     config.write_text(
         "[bridge]\nmqtt_url = 'mqtt://house'\n[agent]\nmqtt_urls = 'mqtt://house'\ndir = 'spool'\n"
@@ -249,8 +238,7 @@ def test_parts_are_started_as_the_file_says(tmp_path: Path, monkeypatch: pytest.
     assert not {"--mqtt", "--dir"} & set(started["agent-pi"])
 
 
-def test_leaving_the_stack_ends_its_processes(tmp_path: Path) -> None:
-    """All of them, before its directory is free for another."""
+def test_leaving_the_stack_stops_its_processes(tmp_path: Path) -> None:
     with Stack(tmp_path) as stack:
         process = stack.supervisor.start(Service("part", ["sleep", "60"])).process
         assert process is not None
@@ -258,8 +246,8 @@ def test_leaving_the_stack_ends_its_processes(tmp_path: Path) -> None:
     assert process.returncode is not None
 
 
-def test_who_reads_the_greeting_finds_a_stack_that_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As `edgewater import` does, by the status file."""
+def test_status_file_says_running_once_the_banner_is_printed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`edgewater import` relies on that state."""
     up = Up(UpOptions(directory=tmp_path), io.StringIO())
     states: list[object] = []
     monkeypatch.setattr("edgewater_server.stack.up.signal.signal", lambda *_: None)
@@ -269,8 +257,8 @@ def test_who_reads_the_greeting_finds_a_stack_that_runs(tmp_path: Path, monkeypa
     assert states == ["running"]
 
 
-def test_an_agent_counts_as_started_when_it_is_connected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not before: what the greeting says to ask would find no rows."""
+def test_up_waits_until_the_agent_is_connected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the query that the banner suggests would find no rows."""
     up = Up(UpOptions(directory=tmp_path), io.StringIO())
     waited: list[tuple[object, object]] = []
 
@@ -285,8 +273,7 @@ def test_an_agent_counts_as_started_when_it_is_connected(tmp_path: Path, monkeyp
     assert waited == [("", "mqtt://h")]
 
 
-def test_troubles_are_told_while_it_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While parts start and end, that some do not answer is no news."""
+def test_problems_are_printed_only_while_the_stack_is_running(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     up = Up(UpOptions(directory=tmp_path), io.StringIO())
     told: list[bool] = []
 

@@ -1,4 +1,4 @@
-"""What a cluster's facts mean, and how they are shown."""
+"""Tests for building and formatting the Kafka cluster report."""
 
 from __future__ import annotations
 
@@ -18,31 +18,31 @@ ALL = (1, 2, 3)
 
 
 def voter(number: int, ago_s: float | None = 0.2, lag: int = 0) -> Voter:
-    """One that fetched so long ago."""
+    """Build a voter that last fetched the given time ago."""
     at_s = None if ago_s is None else NOW_S - ago_s
     return Voter(number, lag, at_s, at_s)
 
 
 def partition(number: int, leader: int = 1, in_sync: tuple[int, ...] = ALL, topic: str = LOG_BATCHES) -> PartitionState:
-    """One with three replicas, of which two must be in sync."""
+    """Build a partition with three replicas, of which two must be in sync."""
     return PartitionState(topic, number, leader, ALL, in_sync, 2)
 
 
 def bridges(*names: str) -> Group:
-    """The bridges' group with these members."""
+    """Build the bridges' group with these members."""
     said = shares(dict.fromkeys(names, b"1")) if names else {}
     members = tuple(GroupMember(name, "10.0.0.1", ((LOG_SHARDS, 0),), said[name]) for name in names)
     return Group(GROUP, "Stable" if names else "Empty", members)
 
 
 def workers(*owned: int, job: str = "readings") -> Group:
-    """A job's group, whose one worker has these partitions."""
+    """Build a job's group, whose only worker has these partitions."""
     held = tuple((LOG_BATCHES, number) for number in owned)
     return Group(f"edgewater-{job}", "Stable", (GroupMember("worker-1", "10.0.0.2", held, b""),))
 
 
 def found(**changed: Any) -> dict[str, Any]:
-    """The document of a cluster that is well but for what is `changed`."""
+    """Build the report of a cluster that is healthy apart from `changed`."""
     facts: dict[str, Any] = {
         "nodes": [Node(number, f"10.0.0.{number}:9092", fenced=False) for number in ALL],
         "quorum": Quorum(2, 7, 1234, tuple(voter(number) for number in ALL)),
@@ -54,8 +54,7 @@ def found(**changed: Any) -> dict[str, Any]:
     return document(**(facts | changed))
 
 
-def test_a_cluster_that_is_well() -> None:
-    """No problems; every number is there, for programs and for people."""
+def test_healthy_cluster_has_full_details_and_no_problems() -> None:
     document = found()
     assert document["problems"] == []
     assert document["quorum"]["voters"][0] == {
@@ -90,8 +89,7 @@ def test_a_cluster_that_is_well() -> None:
         ({"groups": [Group("edgewater-alarms", "Empty", ())]}, "job alarms has no worker"),
     ],
 )
-def test_what_is_wrong_is_said_with_what_to_do(changed: dict[str, Any], said: str) -> None:
-    """One sentence each, first in the text for people, in red where colours are wanted."""
+def test_each_problem_is_reported_and_printed_first_in_red(changed: dict[str, Any], said: str) -> None:
     document = found(**changed)
     assert [text for text in document["problems"] if said in text], document["problems"]
     shown = lines(document, colour=True, now_s=NOW_S)
@@ -99,20 +97,17 @@ def test_what_is_wrong_is_said_with_what_to_do(changed: dict[str, Any], said: st
     assert "all is well" not in shown[0]
 
 
-def test_a_leader_that_does_not_fetch_from_itself_is_well() -> None:
-    """Only followers fetch."""
+def test_quorum_leader_that_does_not_fetch_is_no_problem() -> None:
     assert found(quorum=Quorum(1, 7, 1, (voter(1, None), voter(2), voter(3))))["problems"] == []
 
 
-def test_many_partitions_are_named_in_part() -> None:
-    """A sentence stays one."""
+def test_long_partition_list_is_shortened() -> None:
     states = [partition(number, in_sync=(1, 2)) for number in range(100)]
     (problem,) = found(partitions=states, groups=[])["problems"]
     assert f"{LOG_BATCHES}/{NAMED_MAX - 1} and {100 - NAMED_MAX} more" in problem
 
 
-def test_the_embedded_log_and_a_new_cluster() -> None:
-    """No quorum, no topics, no groups: said in words, and nothing is wrong."""
+def test_missing_quorum_topics_and_groups_are_no_problem() -> None:
     document = found(quorum=None, partitions=[], groups=[Group(GROUP, "Dead", ())], table=None)
     assert document["problems"] == []
     text = "\n".join(lines(document, now_s=NOW_S))
@@ -121,8 +116,7 @@ def test_the_embedded_log_and_a_new_cluster() -> None:
     assert "no group of bridges" in text
 
 
-def test_names_from_elsewhere_are_shown_and_not_sent() -> None:
-    """A member's name may hold anything."""
+def test_control_characters_in_member_names_are_escaped() -> None:
     text = "\n".join(lines(found(groups=[bridges("evil\x1b[2J")]), now_s=NOW_S, width=60))
     assert "\x1b" not in text
     assert "evil\\x1b[2J" in text

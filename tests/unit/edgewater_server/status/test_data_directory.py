@@ -1,4 +1,4 @@
-"""A stack's directory: one holder, ports kept, nothing of an earlier start in the way."""
+"""Tests for a stack's data directory: its lock, its ports, and cleanup after the previous run."""
 
 from __future__ import annotations
 
@@ -31,8 +31,7 @@ def _free(_port: int) -> str:
     return ""
 
 
-def test_a_second_holder_is_refused_with_the_first_ones_process(tmp_path: Path) -> None:
-    """And may have it when the first let go."""
+def test_second_lock_is_rejected_with_the_holders_pid(tmp_path: Path) -> None:
     first = DirectoryLock(tmp_path / "d")
     with pytest.raises(StopError, match=f"in use by process {os.getpid()}"):
         DirectoryLock(tmp_path / "d")
@@ -40,15 +39,13 @@ def test_a_second_holder_is_refused_with_the_first_ones_process(tmp_path: Path) 
     DirectoryLock(tmp_path / "d").close()
 
 
-def test_a_file_is_no_directory(tmp_path: Path) -> None:
-    """The message names it."""
+def test_locking_a_regular_file_raises_stop_error(tmp_path: Path) -> None:
     (tmp_path / "f").write_text("")
     with pytest.raises(StopError, match=r"cannot use the directory .*/f"):
         DirectoryLock(tmp_path / "f")
 
 
-def test_ports_are_kept(tmp_path: Path) -> None:
-    """What is written is read."""
+def test_saved_ports_are_loaded_again(tmp_path: Path) -> None:
     lock = DirectoryLock(tmp_path)
     assert lock.ports() == {}
     lock.keep_ports({"mqtt": 1883, "log": 40_001})
@@ -59,8 +56,7 @@ def test_ports_are_kept(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "text", ["", "{", "[]", '{"mqtt": 0}', '{"mqtt": "1883"}', '{"mqtt": true}', '{"mqtt": 70000}']
 )
-def test_a_file_that_holds_no_ports_says_what_to_do(tmp_path: Path, text: str) -> None:
-    """Remove it."""
+def test_invalid_ports_file_is_rejected_with_advice(tmp_path: Path, text: str) -> None:
     (tmp_path / "ports.json").write_text(text)
     lock = DirectoryLock(tmp_path)
     with pytest.raises(StopError, match="remove it"):
@@ -68,8 +64,7 @@ def test_a_file_that_holds_no_ports_says_what_to_do(tmp_path: Path, text: str) -
     lock.close()
 
 
-def test_a_port_is_the_one_wanted_else_kept_else_usual_else_any() -> None:
-    """0 means any on purpose."""
+def test_port_preference_is_requested_then_saved_then_default_then_any() -> None:
     assert choose_port("mqtt", wanted=5, kept=6, usual=7, taken=_free) == 5
     assert choose_port("mqtt", wanted=0, kept=6, usual=7, taken=_free) is None
     assert choose_port("mqtt", wanted=None, kept=6, usual=7, taken=_free) == 6
@@ -77,15 +72,13 @@ def test_a_port_is_the_one_wanted_else_kept_else_usual_else_any() -> None:
     assert choose_port("mqtt", wanted=None, kept=None, usual=7, taken=lambda _: "in use") is None
 
 
-def test_a_port_that_others_know_is_not_exchanged_silently() -> None:
-    """Neither one asked for nor one kept."""
+def test_unavailable_requested_or_saved_port_raises_stop_error() -> None:
     for wanted, kept in ((5, None), (None, 5)):
         with pytest.raises(StopError, match=r"port 5 for mqtt.*in use; .*--mqtt-port"):
             choose_port("mqtt", wanted=wanted, kept=kept, usual=7, taken=lambda _: "in use")
 
 
-def test_whether_a_port_is_taken_is_what_the_system_says() -> None:
-    """A listener's is, and who that is is said; an address of another machine cannot be listened at."""
+def test_port_check_names_the_listener_or_the_bind_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert re.fullmatch(rf"in use by .+, process {os.getpid()}", port_taken("127.0.0.1", port))
@@ -93,14 +86,14 @@ def test_whether_a_port_is_taken_is_what_the_system_says() -> None:
     assert "assign" in port_taken("192.0.2.1", 0)
 
 
-def test_ports_in_a_row_are_free_at_once() -> None:
-    """For several apps of one agent."""
+def test_free_port_range_is_consecutive() -> None:
     first = any_free_ports("127.0.0.1", 3)
     assert [port_taken("127.0.0.1", first + n) for n in range(3)] == ["", "", ""]
 
 
-def test_earlier_parts_are_waited_for_and_their_files_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that stays is an error with its number; files of the dead go at once."""
+def test_cleanup_waits_for_old_processes_and_removes_their_status_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     StatusFile(tmp_path, "old").write()
     document = json.loads((tmp_path / "old.json").read_text())
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as child:
@@ -117,8 +110,7 @@ def test_earlier_parts_are_waited_for_and_their_files_removed(tmp_path: Path, mo
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_process_is_alive_only_as_the_one_that_wrote() -> None:
-    """Another process with the number of a dead one is another process."""
+def test_reused_pid_does_not_count_as_alive() -> None:
     assert is_alive(os.getpid(), time.time())
     assert not is_alive(os.getpid(), time.time() - 10 * 365 * 86_400)
     assert not is_alive(2**22 + 1, time.time())

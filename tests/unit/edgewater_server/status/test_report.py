@@ -1,4 +1,4 @@
-"""The status document from given files, and its text for people."""
+"""Tests for building the status report from status files, and formatting it as text."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def _file(name: str, pid: int, age_s: float = 0.2, **fields: Any) -> dict[str, A
 
 
 def _files() -> dict[str, Mapping[str, Any]]:
-    """A stack of which all is well."""
+    """Return the status files of a healthy stack."""
     services = [{"name": name, "pid": pid, "restarts": 0} for name, pid in (("mqtt", 2), ("bridge", 3), ("worker", 4))]
     return {
         "up": _file(
@@ -56,7 +56,7 @@ def _document(files: Mapping[str, Mapping[str, Any]], dead: tuple[str, ...] = ()
 
 
 def _with_devices(**fields: Any) -> dict[str, Mapping[str, Any]]:
-    """A stack with one device, which was heard 5 minutes ago."""
+    """Return the status files of a stack with one device, last seen 5 minutes ago."""
     one = {"device": "pi5", "seen_at": NOW_S - 300, "rows": 7, "reported_at": NOW_S - 300, "problem": "", **fields}
     return {**_files(), "bridge-devices": _file("bridge-devices", 3, known=1, devices=[one])}
 
@@ -77,15 +77,15 @@ def _with_devices(**fields: Any) -> dict[str, Mapping[str, Any]]:
         ])}, "step hot of job hot fails: KeyError: 'x' (hot.py:8) (2 batches in dead_letters)"),
     ],
 )  # fmt: skip
-def test_what_does_not_work_is_a_problem(files: dict[str, Mapping[str, Any]], problem: str | None) -> None:
-    """Silent and troubled devices, a broker that drops messages now, a job's step: all in `status` and `doctor`."""
+def test_device_broker_and_job_failures_are_reported_as_problems(
+    files: dict[str, Mapping[str, Any]], problem: str | None
+) -> None:
     found = _document(files)
     assert found["problems"] == ([problem] if problem else [])
     assert found["ok"] is (problem is None)
 
 
-def test_of_many_silent_devices_some_are_named() -> None:
-    """And the others counted, also those that the bridge does not list."""
+def test_only_a_few_silent_devices_are_named_and_the_rest_counted() -> None:
     files = _files()
     many = [{"device": f"d{n}", "seen_at": NOW_S - 99, "silent": True} for n in range(500)]
     files["bridge-devices"] = {**files["bridge-devices"], "known": 80_000, "silent": 2000, "devices": many}
@@ -95,8 +95,7 @@ def test_of_many_silent_devices_some_are_named() -> None:
 
 
 @pytest.mark.parametrize("number", [10**400, 1e17, -1e17, float("nan"), True])
-def test_numbers_that_no_file_should_hold(number: float) -> None:
-    """As a time, a count and a process id: shown as unknown."""
+def test_absurd_numbers_in_status_files_do_not_break_rendering(number: float) -> None:
     files = _files()
     files["bridge"] = {**files["bridge"], "durable_rows": number, "alarms": [{"at": number, "text": "odd"}]}
     files["worker"] = {**files["worker"], "at": number, "started_at": number}
@@ -104,8 +103,7 @@ def test_numbers_that_no_file_should_hold(number: float) -> None:
     assert "odd" in text
 
 
-def test_a_stack_that_works_is_ok_with_rates_lag_and_devices() -> None:
-    """Rates are growth by the parts' own times; lag is that of the partitions that know their end."""
+def test_healthy_stack_is_ok_and_has_rates_lag_and_devices() -> None:
     files = _files()
     before = {
         **files,
@@ -125,15 +123,13 @@ def test_a_stack_that_works_is_ok_with_rates_lag_and_devices() -> None:
     assert found["lake"]["transaction"] == 8
 
 
-def test_rates_of_another_process_are_not_known() -> None:
-    """A counter that began anew says nothing about its growth."""
+def test_rate_is_unknown_across_a_restart() -> None:
     files = _files()
     before = {**files, "worker": {**files["worker"], "pid": 99, "at": NOW_S - 1, "rows_landed": 5}}
     assert observe(_observed(files), _observed(before))["workers"][0]["rows_per_s"] is None
 
 
-def test_a_dead_part_a_stale_one_and_one_that_starts_again_are_problems() -> None:
-    """Each in a line that names it and its process."""
+def test_dead_stale_and_restarting_services_are_problems() -> None:
     files = _files()
     assert _document(files, dead=("worker",))["problems"] == ["worker is down: process 4 is gone"]
     stale = {**files, "bridge": {**files["bridge"], "at": NOW_S - 7}}
@@ -145,8 +141,7 @@ def test_a_dead_part_a_stale_one_and_one_that_starts_again_are_problems() -> Non
     assert (worker["pid"], worker["state"], worker["restarts"]) == (77, "starting", 1)
 
 
-def test_a_part_that_waits_or_is_not_connected_does_not_work() -> None:
-    """Alive is not enough; what it waits for is said."""
+def test_waiting_or_disconnected_service_is_a_problem() -> None:
     files = _files()
     files["worker"] = {**files["worker"], "state": "waiting", "waiting_for": "the lake (disk full)"}
     files["bridge"] = {**files["bridge"], "ready": False, "mqtt": "connecting", "log": "connected"}
@@ -156,8 +151,7 @@ def test_a_part_that_waits_or_is_not_connected_does_not_work() -> None:
     ]
 
 
-def test_with_a_full_disk_it_is_the_disk_that_is_named() -> None:
-    """Nobody can write a status then: the parts may be well."""
+def test_full_disk_is_reported_instead_of_stale_services() -> None:
     files = {name: {**file, "at": NOW_S - 60} for name, file in _files().items()}
     stale = _document(files)["problems"]
     assert stale[0] == "up is stale: process 1 wrote no status for 60 s"
@@ -166,13 +160,11 @@ def test_with_a_full_disk_it_is_the_disk_that_is_named() -> None:
     assert observe(replace(_observed(_files()), free_bytes=0), None)["ok"]
 
 
-def test_an_alarm_without_a_time_holds_now() -> None:
-    """Some parts tell what is wrong for as long as it is."""
+def test_alert_without_a_time_is_shown_as_now() -> None:
     assert "\nnow       worker: a hole" in View(_document(_files())).render()
 
 
-def test_nothing_runs_after_the_end_or_the_death_of_up() -> None:
-    """One problem, however many parts are gone; the broker and log that say nothing at their end are not `down`."""
+def test_stopped_or_killed_up_is_reported_as_a_single_problem() -> None:
     files = _files()
     everyone = tuple(files)
     killed = _document(files, dead=everyone)
@@ -187,16 +179,14 @@ def test_nothing_runs_after_the_end_or_the_death_of_up() -> None:
     assert _document(alone, dead=tuple(alone))["problems"] == ["nothing runs in data"]
 
 
-def test_parts_without_up_are_shown_too() -> None:
-    """Those of the demo, or started by hand with the same run directory."""
+def test_services_started_without_up_are_listed() -> None:
     files = {name: file for name, file in _files().items() if name != "up"}
     found = _document(files)
     assert (found["ok"], found["stack"]) == (True, None)
     assert [one["name"] for one in found["processes"]] == ["bridge", "mqtt", "worker"]
 
 
-def test_an_agent_on_this_machine_says_of_itself_what_a_report_would() -> None:
-    """Its spool is its backlog; a function that fails is its problem."""
+def test_local_agent_status_provides_the_devices_backlog_and_problem() -> None:
     files = _files()
     functions = [{"name": "boiler", "last_error": "ZeroDivisionError (boiler.py:7)", "calls": 57, "failed": 57}]
     files["agent-pi4"] = _file(
@@ -215,8 +205,7 @@ def test_an_agent_on_this_machine_says_of_itself_what_a_report_would() -> None:
 
 
 @pytest.mark.parametrize("value", [None, "x", -1, [], {}, 1.5, True, [1, "x", None], {"a": [1]}])
-def test_files_with_anything_in_them_are_no_crash(value: Any) -> None:
-    """A status file of another version, or damaged: shown as far as it goes."""
+def test_malformed_status_files_are_rendered_as_far_as_possible(value: Any) -> None:
     for name, file in _files().items():
         for field in file:
             files = {**_files(), name: {**file, field: value}}
@@ -230,8 +219,7 @@ def test_files_with_anything_in_them_are_no_crash(value: Any) -> None:
     assert "INTO THE LAKE" in text
 
 
-def test_only_the_last_alarms_are_kept_in_order() -> None:
-    """Of all parts together, by their times."""
+def test_report_keeps_the_latest_alerts_in_time_order() -> None:
     files = _files()
     files["bridge"] = {**files["bridge"], "alarms": [{"at": NOW_S - n, "text": f"{n}"} for n in range(60, 0, -1)]}
     alarms = _document(files)["alarms"]
@@ -239,8 +227,7 @@ def test_only_the_last_alarms_are_kept_in_order() -> None:
     assert [alarm["text"] for alarm in alarms[-2:]] == ["2", "1"]
 
 
-def test_the_text_is_aligned_escaped_and_plain_without_a_terminal() -> None:
-    """Columns begin at the same place, control characters of devices are shown, and nothing is coloured."""
+def test_text_is_aligned_escaped_and_uncoloured_by_default() -> None:
     assert "all is well" in View(_document(_files())).render()
     text = View(_document(_with_devices(problem="disk \x1b[2J full"))).render()
     assert "all is well" not in text
@@ -256,8 +243,7 @@ def test_the_text_is_aligned_escaped_and_plain_without_a_terminal() -> None:
     assert "3 records" in text
 
 
-def test_problems_are_red_in_a_terminal_and_lines_fit_its_width() -> None:
-    """Only where colours are wanted; the last column gives way."""
+def test_terminal_output_has_red_problems_and_fits_the_width() -> None:
     files = _files()
     devices = dict(files["bridge-devices"])
     devices["devices"] = [{"device": "d", "seen_at": NOW_S, "reported_at": NOW_S, "problem": "x" * 300, "ended": True}]
@@ -268,8 +254,7 @@ def test_problems_are_red_in_a_terminal_and_lines_fit_its_width() -> None:
     assert len(line.replace("\x1b[33m", "").replace("\x1b[0m", "")) <= 100
 
 
-def test_of_many_devices_some_are_shown_and_all_counted() -> None:
-    """The rest is in the JSON document, or in the bridge."""
+def test_long_device_table_is_truncated_with_totals() -> None:
     files = _files()
     many = [{"device": f"d{n}", "seen_at": NOW_S} for n in range(500)]
     files["bridge-devices"] = {**files["bridge-devices"], "known": 80_000, "with_backlog": 1200, "devices": many}
@@ -284,8 +269,7 @@ def test_of_many_devices_some_are_shown_and_all_counted() -> None:
     [(None, "-"), (-3, "0.0 s"), (0.44, "0.4 s"), (9.96, "10 s"), (119, "119 s"), (120, "2 min"), (3599, "59 min"),
      (7500, "2 h 5 min"), (273_600, "3 d 4 h")],
 )  # fmt: skip
-def test_ages_are_short(seconds: float | None, text: str) -> None:
-    """Two units at most."""
+def test_age_uses_at_most_two_units(seconds: float | None, text: str) -> None:
     assert age(seconds) == text
 
 
@@ -293,8 +277,7 @@ def test_ages_are_short(seconds: float | None, text: str) -> None:
     ("count", "text"),
     [(None, "-"), (0, "0 B"), (812, "812 B"), (1500, "1.5 kB"), (38_400_000, "38 MB"), (2e13, "20000 GB")],
 )
-def test_sizes_have_units(count: float | None, text: str) -> None:
-    """As people write them."""
+def test_size_is_formatted_with_a_unit(count: float | None, text: str) -> None:
     assert size(count) == text
 
 

@@ -1,4 +1,4 @@
-"""Changes of topic settings one by one: set, delete, append, subtract."""
+"""Tests for describing and incrementally changing topic settings."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ SET, DELETE, APPEND, SUBTRACT = range(4)
         ("delete", SUBTRACT, "compact", "delete"),
     ],
 )
-def test_lists_change(before: str | None, operation: int, given: str | None, after: str | None) -> None:
-    """As Apache Kafka changes them; a setting that a topic does not have is its default."""
+def test_list_setting_operations_match_apache_kafka(
+    before: str | None, operation: int, given: str | None, after: str | None
+) -> None:
     assert _changed(before, SimpleNamespace(name="cleanup.policy", config_operation=operation, value=given)) == after
 
 
@@ -35,16 +36,14 @@ def test_lists_change(before: str | None, operation: int, given: str | None, aft
     ("name", "operation", "code"),
     [("retention.ms", APPEND, Code.INVALID_CONFIG), ("cleanup.policy", 9, Code.INVALID_REQUEST)],
 )
-def test_what_cannot_change(name: str, operation: int, code: Code) -> None:
-    """A number is no list, and there are four operations."""
+def test_unknown_operation_or_list_operation_on_a_number_is_rejected(name: str, operation: int, code: Code) -> None:
     with pytest.raises(ProtocolError) as raised:
         _changed("1", SimpleNamespace(name=name, config_operation=operation, value="2"))
     assert raised.value.code is code
 
 
 @pytest.mark.parametrize("keys", [None, [], ["num.partitions"]])
-def test_only_the_settings_that_were_asked_for_are_described(keys: list[str] | None) -> None:
-    """None means all."""
+def test_describe_configs_returns_the_requested_keys_or_all(keys: list[str] | None) -> None:
     node = SimpleNamespace(resource_type=4, resource_name="", configuration_keys=keys)
     request = SimpleNamespace(body=SimpleNamespace(resources=[node]))
     (found,) = describe_configs(SimpleNamespace(settings=LogSettings()), request).results
