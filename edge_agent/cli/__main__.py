@@ -1,6 +1,7 @@
-"""`python -m edge_agent.cli`: the command `edgewater`, as launchers on devices call it.
+"""Run the `edgewater` command as `python -m edge_agent.cli`.
 
-They were copied there when the device was installed, and start every later version by this name.
+The launcher is copied to a device once, at installation, and starts every later version by this module name. The name
+must therefore never change.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`edgewater agent`: its subcommands."""
+"""Define `edgewater agent run` and register the other `edgewater agent` subcommands."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ __all__ = ["add_commands"]
 
 
 def add_commands(parser: argparse.ArgumentParser) -> None:
-    """Add `run`, `replay`, `spool`, `enroll`, `renew`, and those that install."""
+    """Add `run`, `replay`, `spool`, `enroll`, `renew` and the installation subcommands."""
     subcommands = parser.add_subparsers(metavar="SUBCOMMAND", required=True)
     run = subcommands.add_parser(
         "run",
-        help="run functions on this device and send what they measure",
-        description="Run functions on this device, each in a process of its own, and send what they measure. "
-        "Without files: the built-in function `host`, which measures this machine. Exit status: 0; 1 when it "
-        "cannot go on; 3 when batches remain after --drain-timeout-s (they go with the next start).",
+        help="run functions on this device and send their readings",
+        description="Run functions on this device, each in its own process, and send their readings. "
+        "Without files, run the built-in function `host`, which measures this machine. Exit status: 0 on success, 1 "
+        "on a fatal error, 3 if batches remain after --drain-timeout-s (they are sent at the next start).",
         epilog="examples:\n  edgewater agent run boiler.py --join 192.168.1.5:8883#TOKEN\n"
         "  edgewater agent run boiler.py --device pump-7 --mqtt mqtt://10.0.0.5\n"
         "  edgewater agent run --config edgewater.toml\n",

@@ -1,4 +1,4 @@
-"""Options that say how a file is written, where it leaves that open."""
+"""Define the command-line options that describe a file's format where it cannot be detected."""
 
 from __future__ import annotations
 
@@ -12,46 +12,46 @@ if TYPE_CHECKING:
 __all__ = ["FILE_OPTIONS", "SEVERAL", "add_file_options", "file_options"]
 
 FILE_OPTIONS = {
-    "time": ("COLUMN", "the column of the time; twice for date and time of day"),
-    "date-order": ("ORDER", "of dates such as 03/04/2024: dmy, mdy or ymd"),
-    "time-unit": ("UNIT", "of times that are numbers: s, ms, us, ns or days"),
-    "interval": ("MINUTES", "of a day, where a column beside the date numbers them"),
-    "start": ("TIME", "when a file began that counts from 0"),
-    "missing": ("NUMBER", "means no reading, as --missing=-999; none: all numbers are readings"),
-    "decimal": ("SIGN", "the decimal sign: . or ,"),
-    "delimiter": ("CHAR", "between cells: one character, tab or spaces"),
-    "encoding": ("NAME", "of the text, as cp1252"),
+    "time": ("COLUMN", "the timestamp column; give it twice for separate date and time columns"),
+    "date-order": ("ORDER", "field order in dates such as 03/04/2024: dmy, mdy or ymd"),
+    "time-unit": ("UNIT", "unit of numeric timestamps: s, ms, us, ns or days"),
+    "interval": ("MINUTES", "interval length, if a column next to the date numbers the intervals of each day"),
+    "start": ("TIME", "start time of a file whose timestamps count from 0"),
+    "missing": ("NUMBER", "value that marks a missing reading, such as --missing=-999; `none` keeps all numbers"),
+    "decimal": ("SIGN", "decimal separator: . or ,"),
+    "delimiter": ("CHAR", "field delimiter: one character, tab or spaces"),
+    "encoding": ("NAME", "text encoding, such as cp1252"),
     "sheet": ("NAME", "sheet of a workbook"),
-    "name-column": ("COLUMN", "the column that names each row's reading"),
-    "value-column": ("COLUMN", "the column of its value"),
-    "columns": ("COLUMN", "take only this column; once for each"),
+    "name-column": ("COLUMN", "the column with the name of each row's reading"),
+    "value-column": ("COLUMN", "the column with the value of each row's reading"),
+    "columns": ("COLUMN", "read only this column; can be repeated"),
 }
-"""What `--preview` may answer with; each is a field of `table_files.Options`."""
+"""The metavar and help text of each option. Each is a field of `file_formats.Options`, and `--preview` may suggest it.
+"""
 SEVERAL = ("time", "columns", "missing")
-"""Those that may be given more than once."""
 
 
 def add_file_options(group: argparse._ActionsContainer, names: Iterable[str]) -> None:
-    """Add some of them to a command."""
+    """Add the options in `names` to a parser or argument group."""
     for name in names:
         metavar, help_text = FILE_OPTIONS[name]
-        several = name in SEVERAL
+        repeatable = name in SEVERAL
         group.add_argument(
             f"--{name}",
-            action="append" if several else "store",
-            default=[] if several else "",
+            action="append" if repeatable else "store",
+            default=[] if repeatable else "",
             metavar=metavar,
             help=help_text,
         )
 
 
 def file_options(arguments: argparse.Namespace, names: Iterable[str] | None = None) -> Options:
-    """What a command line says of a file; only these options of it."""
+    """Build `Options` from the parsed arguments, using only the options in `names` if it is given."""
     from edgewater.file_formats import Options
 
-    wanted = Options.__struct_fields__ if names is None else [name.replace("-", "_") for name in names]
-    given: dict[str, Any] = {}
-    for name in wanted:
+    fields = Options.__struct_fields__ if names is None else [name.replace("-", "_") for name in names]
+    values: dict[str, Any] = {}
+    for name in fields:
         value = getattr(arguments, name)
-        given[name] = tuple(value) if isinstance(value, list) else value
-    return Options(**given)
+        values[name] = tuple(value) if isinstance(value, list) else value
+    return Options(**values)

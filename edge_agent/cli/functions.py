@@ -1,7 +1,8 @@
-"""`edgewater functions`: write a new function file with its test, and look at what a file declares.
+"""Define `edgewater functions`, which creates function files from a template and checks existing ones.
 
-**Delivery**: `new` never overwrites a file; `check` runs the file as a device would load it, but calls none of its
-functions. **Bounds**: a file that takes more than CHECK_TIMEOUT_S to load fails its check.
+Guarantees: `new` never overwrites a file. `check` loads the file as a device would, but calls none of its functions.
+
+Limits: a file that takes more than CHECK_TIMEOUT_S to load fails the check.
 """
 
 from __future__ import annotations
@@ -33,19 +34,20 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     subcommands = parser.add_subparsers(metavar="SUBCOMMAND", required=True)
     new = subcommands.add_parser(
         "new",
-        help="write a function file to begin with, and its test",
-        description="Write NAME.py, a function file with comments, and test_NAME.py, its test, which passes.",
+        help="create a function file and its test from a template",
+        description="Create NAME.py, a commented function file, and test_NAME.py, a passing test for it.",
         epilog="examples:\n  edgewater functions new boiler\n  python -m pytest test_boiler.py\n",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    new.add_argument("name", metavar="NAME", help="what the file is called, without .py")
+    new.add_argument("name", metavar="NAME", help="the file name, without .py")
     new.add_argument("--dir", type=Path, default=Path(), metavar="DIR", help="folder for both files (default: .)")
     new.set_defaults(run=_new)
     check = subcommands.add_parser(
         "check",
-        help="say what a function file declares, or what is wrong with it",
-        description="Load a function file in a process of its own, as a device does, and list its functions with "
-        "their triggers and streams; none is called. Exit status 1, with file and line, when it cannot be loaded.",
+        help="list the functions in a file, or report why it cannot be loaded",
+        description="Load a function file in a separate process, as a device does, and list its functions with "
+        "their triggers and streams. No function is called. If loading fails, print the file and line and exit with "
+        "status 1.",
         epilog="examples:\n  edgewater functions check boiler.py\n",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -60,12 +62,15 @@ def _new(arguments: argparse.Namespace) -> int:
     checked_stem(name)
     folder: Path = arguments.dir
     if not folder.is_dir():
-        raise StopError(f"folder {folder} does not exist; make it, or give another --dir")
-    texts = {folder / f"{name}.py": template.function_file(name), folder / f"test_{name}.py": template.test_file(name)}
-    for path in texts:
+        raise StopError(f"folder {folder} does not exist; create it, or give another --dir")
+    contents = {
+        folder / f"{name}.py": template.function_file(name),
+        folder / f"test_{name}.py": template.test_file(name),
+    }
+    for path in contents:
         if path.exists():
             raise StopError(f"{path} exists already and is not overwritten; give another name or --dir")
-    for path, text in texts.items():
+    for path, text in contents.items():
         try:
             with path.open("x", encoding="utf-8") as file:
                 file.write(text)
@@ -77,19 +82,19 @@ def _new(arguments: argparse.Namespace) -> int:
 
 
 def checked_stem(name: str) -> str:
-    """`name`, when a module and a function may have it; StopError otherwise."""
+    """Return `name` if it is valid for both a module and a function. Raise StopError otherwise."""
     try:
         check_function(name)
     except RejectError as error:
         raise StopError(str(error)) from None
     if not name.isidentifier() or keyword.iskeyword(name):
-        raise StopError(f"{quoted(name)} cannot name a Python module; use letters, digits and '_', as boiler_2")
+        raise StopError(f"{quoted(name)} cannot name a Python module; use letters, digits and '_', as in boiler_2")
     if (
         name in sys.stdlib_module_names
         or name in ("edge_agent", "edgewater", "msgspec", "pytest")
         or name.startswith("test_")
     ):
-        raise StopError(f"{quoted(name)} is the name of a module that others import; use another, as my_{name}")
+        raise StopError(f"{quoted(name)} would shadow another module; use a different name, such as my_{name}")
     return name
 
 
@@ -101,15 +106,15 @@ def _check(arguments: argparse.Namespace) -> int:
     loaded = _loaded(file.resolve())
     print(f"{file}, version {loaded.version.hex()}")
     rows = [
-        (name, "serves HTTP" if one.http else f"@{one.trigger} -> stream {one.stream}")
-        for name, one in loaded.functions.items()
+        (name, "serves HTTP" if function.http else f"@{function.trigger} -> stream {function.stream}")
+        for name, function in loaded.functions.items()
     ]
     print(indent("\n".join(aligned(rows)), "  "))
     return 0
 
 
 def _loaded(file: Path) -> Loaded:
-    """What the file's process says of it; StopError when that is an error."""
+    """Load `file` in a function process and return what it declares. Raise StopError if loading fails or times out."""
     from edge_agent.functions.ipc_messages import Failed, FrameReader, Load, Loaded, decode_from_function, encode
     from edge_agent.functions.process_handle import start_process
 
@@ -118,9 +123,9 @@ def _loaded(file: Path) -> Loaded:
     try:
         connection.setblocking(True)
         connection.sendall(encode(Load(False, str(file), "", 1, 0.0, check=True)))
-        end_s = time.monotonic() + CHECK_TIMEOUT_S
-        while (left_s := end_s - time.monotonic()) > 0:
-            connection.settimeout(left_s)
+        deadline_s = time.monotonic() + CHECK_TIMEOUT_S
+        while (remaining_s := deadline_s - time.monotonic()) > 0:
+            connection.settimeout(remaining_s)
             try:
                 data = connection.recv(1 << 16)
             except TimeoutError:
@@ -132,11 +137,11 @@ def _loaded(file: Path) -> Loaded:
                 if isinstance(message, Failed):
                     raise StopError(f"{message.place}: {message.text}" if message.place else message.text)
             if not data:
-                raise StopError(f"{file} ended its process with status {process.wait(5)} while it was loaded")
+                raise StopError(f"{file} exited with status {process.wait(5)} while loading")
     finally:
         connection.close()
         process.kill()
         process.wait()
     raise StopError(
-        f"{file} takes more than {CHECK_TIMEOUT_S:g} s to load; do slow things in functions, not above them"
+        f"{file} takes more than {CHECK_TIMEOUT_S:g} s to load; move slow work from module level into the functions"
     )

@@ -1,4 +1,4 @@
-"""`edgewater import`: files of readings into the tables of a running stack, each row once."""
+"""Define `edgewater import`, which loads files of readings into a running stack, each row exactly once."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ __all__ = ["add_import_command", "expired_lines"]
 DIRECTORY_DEFAULT = Path("edgewater-data")
 _INTERRUPTED = 130
 _FRESH_S = 15.0
-"""A stack that runs says so every second; a loaded machine may take longer."""
+"""A running stack updates its status file every second, but a loaded machine may take longer."""
 _SHOWN_ROWS = 5
 _SUFFIXES = {".gz", ".bz2", ".xz", ".zip"}
 _EXAMPLES = """examples:
@@ -45,18 +45,18 @@ _EXAMPLES = """examples:
 def add_import_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater import`."""
     parser.description = (
-        "Brings files of readings into the tables: CSV in any dialect, spreadsheets, JSON, Parquet, compressed or not. "
-        "How a file is written is found out from all of it; where two ways fit, it asks. Interrupted or killed, the "
-        "same command goes on. A file that is there is not taken twice; of one that has grown, the new rows are."
+        "Import files of readings into the tables: CSV in any dialect, spreadsheets, JSON, Parquet, compressed or not. "
+        "The format is detected from the whole file; if it is ambiguous, you are asked. After an interruption or "
+        "crash, run the same command to resume. No file is imported twice; if a file has grown, only its new rows are."
     )
-    parser.epilog = _EXAMPLES + "\nexit status: 0 all is in the log, 1 a file could not be read or it failed\n"
+    parser.epilog = _EXAMPLES + "\nexit status: 0 if everything is in the log, 1 if a file or the import failed\n"
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     add = parser.add_argument
-    add("files", nargs="+", type=Path, metavar="FILE|FOLDER", help="files, and folders with nothing but such files")
-    add("--preview", action="store_true", help="show what the tables would get, and write nothing")
-    add("--device", default="", metavar="NAME", help="whose readings these are (default: the file's name)")
+    add("files", nargs="+", type=Path, metavar="FILE|FOLDER", help="files, or folders that contain only data files")
+    add("--preview", action="store_true", help="show what would be imported, without writing anything")
+    add("--device", default="", metavar="NAME", help="the device of these readings (default: the file's name)")
     add("--device-column", default="", metavar="COLUMN", help="the column that names each row's device")
-    add("--timezone", default="", metavar="NAME", help="of times that do not say theirs, as Europe/Berlin (else UTC)")
+    add("--timezone", default="", metavar="NAME", help="zone of naive timestamps, such as Europe/Berlin (default: UTC)")
     add(
         "--dir",
         type=Path,
@@ -64,11 +64,17 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
         metavar="DIR",
         help="the directory of `edgewater up` (default: %(default)s)",
     )
-    add("--mqtt", default="", metavar="URL", help="a broker elsewhere; what was sent is still remembered in --dir")
-    add("--again", action="store_true", help="take a file once more that is there")
-    add("--timeout-s", type=float, default=30.0, metavar="S", help="give up after so long without progress (30)")
+    add("--mqtt", default="", metavar="URL", help="a remote broker; the import history is still stored in --dir")
+    add("--again", action="store_true", help="import a file even if it was imported before")
+    add(
+        "--timeout-s",
+        type=float,
+        default=30.0,
+        metavar="S",
+        help="abort after S seconds without progress (default: 30)",
+    )
     add("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
-    group = parser.add_argument_group("where a file leaves it open")
+    group = parser.add_argument_group("file format (where it cannot be detected)")
     add_file_options(group, FILE_OPTIONS)
     parser.set_defaults(run=_run)
 
@@ -82,63 +88,64 @@ def _run(arguments: argparse.Namespace) -> int:
         except RejectError as error:
             raise SettingsError(f"--device: {error}") from None
     files = list(_files(arguments.files, arguments.dir))
-    run = _Previewing(arguments) if arguments.preview else _Bringing(arguments, len(files))
-    return run.all(files)
+    command = _Previewing(arguments) if arguments.preview else _Bringing(arguments, len(files))
+    return command.all(files)
 
 
-def _files(named: Sequence[Path], directory: Path) -> Iterator[Path]:
-    """The files, and those in the folders, without hidden ones and what Edgewater itself keeps."""
-    for path in named:
+def _files(paths: Sequence[Path], directory: Path) -> Iterator[Path]:
+    """Yield the given files and the files in the given folders, skipping hidden files and Edgewater's data folders."""
+    for path in paths:
         if not path.is_dir():
             yield path
             continue
-        found = False
-        for folder, below, names in os.walk(path):
-            here = Path(folder)
-            below[:] = sorted(
+        has_files = False
+        for folder, subfolders, names in os.walk(path):
+            folder_path = Path(folder)
+            subfolders[:] = sorted(
                 name
-                for name in below
-                if not name.startswith(".") and not (here / name / "up.lock").exists() and here / name != directory
+                for name in subfolders
+                if not name.startswith(".")
+                and not (folder_path / name / "up.lock").exists()
+                and folder_path / name != directory
             )
             for name in sorted(names):
                 if not name.startswith("."):
-                    found = True
-                    yield here / name
-        if not found:
+                    has_files = True
+                    yield folder_path / name
+        if not has_files:
             raise StopError(f"there is no file in the folder {path}")
 
 
 def default_name(path: Path) -> str:
-    """What a device is called whose file does not say it: kitchen for kitchen.csv.gz."""
+    """Return the device name for a file that has no device column: "kitchen" for kitchen.csv.gz."""
     return (Path(path.stem) if path.suffix.lower() in _SUFFIXES else path).stem
 
 
-# -- what only the user knows --------------------------------------------------------------------------------------
-
-
 class _Answers:
-    """The options of the command line, and what was answered since."""
+    """The format options from the command line, plus the answers that the user has given at the prompt."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self._given = file_options(arguments)
         self._answered: dict[tuple[str, ...], tuple[str, str]] = {}
 
     def options(self) -> Options:
-        """What the command line says."""
+        """Return the options from the command line."""
         return self._given
 
     def answered(self, path: Path, question: Question, options: Options) -> Options:
-        """`options` with the answer; the same question about another file is not asked again. StopError: nobody is
-        there to answer."""
-        about = tuple(answer.option for answer in question.answers)
-        if about not in self._answered:
+        """Return `options` with the answer to `question` applied. An earlier answer to the same question is reused.
+
+        Raise StopError if the user must be asked but there is no terminal.
+        """
+        question_key = tuple(answer.option for answer in question.answers)
+        if question_key not in self._answered:
             if not (sys.stdin.isatty() and sys.stderr.isatty()):
-                raise StopError(f"{question.text()}\nnothing of it was written; say which with the option")
-            self._answered[about] = _asked(question)
+                raise StopError(f"{question.text()}\nnothing was imported from this file; choose one of these options")
+            self._answered[question_key] = _asked(question)
         else:
-            field, value = self._answered[about]
+            field, value = self._answered[question_key]
             print(escaped(f"{path}: --{field.replace('_', '-')} {value}, as before"), file=sys.stderr)
-        return _with(options, *self._answered[about])
+        return _with(options, *self._answered[question_key])
 
 
 def _with(options: Options, field: str, value: str) -> Options:
@@ -148,11 +155,11 @@ def _with(options: Options, field: str, value: str) -> Options:
 
 
 def _asked(question: Question) -> tuple[str, str]:
-    """(field, value) of the answer that somebody at the terminal gives."""
+    """Ask the question at the terminal and return the chosen option's field name and value."""
     print(escaped_lines(question.text()), file=sys.stderr)
     count = len(question.answers)
     while True:
-        print(f"Which one? 1 to {count}, in this order; Ctrl-C ends: ", end="", file=sys.stderr, flush=True)
+        print(f"Which one? 1 to {count}, in this order; Ctrl-C cancels: ", end="", file=sys.stderr, flush=True)
         line = sys.stdin.readline()
         if not line:
             raise StopError("no answer; nothing of this file was written")
@@ -169,22 +176,19 @@ def _asked(question: Question) -> tuple[str, str]:
     return answer.field, value
 
 
-# -- one after the other -------------------------------------------------------------------------------------------
-
-
 class _Each:
-    """Does something with each file; one that cannot be read does not stop the others."""
+    """Base class for commands that process files in turn. An unreadable file does not stop the others."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self.arguments = arguments
         self.answers = _Answers(arguments)
 
     def all(self, files: Sequence[Path]) -> int:
-        """The exit status."""
+        """Process all files and return the exit status."""
         failed = 0
-        for at, path in enumerate(files):
+        for index, path in enumerate(files):
             try:
-                self.one(path, at)
+                self.one(path, index)
             except StopError as error:
                 if self.is_end(error):
                     raise
@@ -194,24 +198,24 @@ class _Each:
         return 1 if failed else 0
 
     def is_end(self, _error: StopError) -> bool:
-        """Whether the others would end alike."""
+        """Return True if the remaining files would fail with the same error."""
         return False
 
-    def one(self, path: Path, at: int) -> None:
-        """One file; StopError when it cannot be read."""
+    def one(self, path: Path, index: int) -> None:
+        """Process the file at position `index` of the list. Raise StopError if it cannot be read."""
         raise NotImplementedError
 
 
 class _Previewing(_Each):
-    """`--preview`."""
+    """Prints how each file would be read (`--preview`)."""
 
-    def one(self, path: Path, at: int) -> None:
+    def one(self, path: Path, index: int) -> None:
         from edgewater.file_formats import Question, describe_plan, plan_of, plan_to_arguments
 
         options = self.answers.options()
         while isinstance(plan := plan_of(path, options), Question):
             options = self.answers.answered(path, plan, options)
-        print(("\n" if at else "") + escaped(str(path)))
+        print(("\n" if index else "") + escaped(str(path)))
         print(escaped_lines(describe_plan(plan)))
         device = self.arguments.device or device_name(default_name(path))
         for line in _rows_shown(plan, path, device):
@@ -221,11 +225,11 @@ class _Previewing(_Each):
             words += ["--device", device]
         if self.arguments.dir != DIRECTORY_DEFAULT:
             words += ["--dir", str(self.arguments.dir)]
-        print(f"the same, said explicitly:\n  {escaped(shlex.join(words))}", flush=True)
+        print(f"equivalent command with explicit options:\n  {escaped(shlex.join(words))}", flush=True)
 
 
 def _rows_shown(plan: Plan, path: Path, device: str) -> list[str]:
-    """The first rows, as `wide` shows them."""
+    """Format the first rows of the file with one column per reading, as in the `wide` view."""
     from edgewater.file_formats import read_batches
     from edgewater.file_formats.plan_description import time_text
     from edgewater.text.tables import aligned
@@ -233,49 +237,61 @@ def _rows_shown(plan: Plan, path: Path, device: str) -> list[str]:
     rows: list[tuple[str, int, dict[str, str]]] = []
     for batch in read_batches(plan, path):
         for part in (*batch.numbers, *batch.texts):
-            whose = device if part.device is None else device_name(part.device)
+            row_device = device if part.device is None else device_name(part.device)
             for ts_us, code, value in zip(part.ts_us, part.codes, part.values, strict=True):
                 name = part.names[code]
-                row = next((row for at, us, row in rows if (at, us) == (whose, ts_us) and name not in row), None)
+                row = next(
+                    (
+                        row
+                        for seen_device, seen_ts_us, row in rows
+                        if (seen_device, seen_ts_us) == (row_device, ts_us) and name not in row
+                    ),
+                    None,
+                )
                 if row is None and len(rows) < _SHOWN_ROWS:
                     row = {}
-                    rows.append((whose, ts_us, row))
+                    rows.append((row_device, ts_us, row))
                 if row is not None:
                     row[name] = value if isinstance(value, str) else f"{value:.15g}"
         if rows:
             break
     names = list(dict.fromkeys(name for _, _, row in rows for name in row))
     table = [["device", "ts", *names]]
-    table += [[whose, time_text(ts_us), *(row.get(name, "") for name in names)] for whose, ts_us, row in rows]
+    table += [[row_device, time_text(ts_us), *(row.get(name, "") for name in names)] for row_device, ts_us, row in rows]
     lines = [f"  {line}" for line in aligned(table)]
-    texts = [column.name for column in plan.columns if column.texts]
-    if len({(whose, ts_us) for whose, ts_us, _ in rows}) < len(rows) and texts and plan.device_index is None:
+    text_columns = [column.name for column in plan.columns if column.texts]
+    if (
+        len({(row_device, ts_us) for row_device, ts_us, _ in rows}) < len(rows)
+        and text_columns
+        and plan.device_index is None
+    ):
         lines.append(
-            f"note      several rows have one time; if {texts[0]} names their devices: --device-column {texts[0]}"
+            f"note      several rows share a timestamp; if {text_columns[0]} names their devices: "
+            f"--device-column {text_columns[0]}"
         )
     return lines
 
 
 class _Place(NamedTuple):
-    """Where rows go, and what remembers them."""
+    """The broker that rows are sent to, and the folder that holds the import's state."""
 
     mqtt: str
     state: Path
     retention_s: Mapping[str, int]
-    """How long tables keep rows; one that is not there: for ever, or nobody says."""
+    """The retention of each table. A missing table keeps its rows forever, or its retention is unknown."""
 
 
 def _place(arguments: argparse.Namespace) -> _Place:
-    """The stack that runs in --dir, or the broker of --mqtt. StopError: nothing runs there."""
+    """Return the stack that runs in --dir, or the broker given by --mqtt. Raise StopError if there is neither."""
     directory: Path = arguments.dir
     if not (directory / "run").is_dir() and (directory.parent / "run").is_dir():
-        directory = directory.parent  # the lake in it was named
+        directory = directory.parent  # The user gave the lake's folder instead of the data folder.
     stack = read_status(directory / "run", "up") or {}
-    at = stack.get("at")
-    fresh = isinstance(at, float) and at > time.time() - _FRESH_S
+    updated_at = stack.get("at")
+    fresh = isinstance(updated_at, float) and updated_at > time.time() - _FRESH_S
     url = str(stack.get("mqtt_url") or "") if fresh and stack.get("state") == "running" else ""
     if arguments.mqtt and arguments.mqtt != url:
-        # Another lake's rows are remembered apart.
+        # Another broker may feed another lake, so each broker gets its own import history.
         (endpoint, *_) = parse_mqtt_endpoints(arguments.mqtt, "--mqtt")
         return _Place(arguments.mqtt, directory / "import" / device_name(endpoint.url.rpartition("@")[2]), {})
     if not url:
@@ -285,46 +301,46 @@ def _place(arguments: argparse.Namespace) -> _Place:
             f"the stack in {directory} {starting}; start it in another terminal: edgewater up{option}, or name a "
             "broker elsewhere with --mqtt"
         )
-    kept = (read_status(directory / "run", "worker") or {}).get("retention_s")
-    return _Place(url, directory / "import", kept if isinstance(kept, dict) else {})
+    retention_s = (read_status(directory / "run", "worker") or {}).get("retention_s")
+    return _Place(url, directory / "import", retention_s if isinstance(retention_s, dict) else {})
 
 
 class _Bringing(_Each):
-    """Without `--preview`."""
+    """Imports each file and prints a summary."""
 
     def __init__(self, arguments: argparse.Namespace, count: int) -> None:
         super().__init__(arguments)
         from edge_agent.file_import.import_run import Importing
 
         self._count = count
-        place = _place(arguments)
-        settings = load(AgentSettings, "agent", file=arguments.config, flags={"mqtt": place.mqtt})
+        target = _place(arguments)
+        settings = load(AgentSettings, "agent", file=arguments.config, flags={"mqtt": target.mqtt})
         checked(settings)
-        # The progress bar says what there is to say.
+        # The progress bar already reports connection problems.
         if not logging.getLogger().isEnabledFor(logging.DEBUG):
             logging.getLogger("edgewater.agent").setLevel(logging.ERROR)
-        self._retention_s = place.retention_s
+        self._retention_s = target.retention_s
         self._clock = SystemClock()
-        self._importing: Importing = Importing(place.state, settings, arguments.timeout_s, self._clock)
+        self._importing: Importing = Importing(target.state, settings, arguments.timeout_s, self._clock)
         self._again = self.arguments.again and not self._importing.waited
         if self.arguments.again and not self._again:
-            print("--again: the last import had not come to its end; it goes on first", file=sys.stderr)
+            print("--again: the last import did not finish; resuming it first", file=sys.stderr)
         self._rows = self._readings = 0
 
     def is_end(self, _error: StopError) -> bool:
-        """Whether it was the way to the log, not the file."""
+        """Return True if sending failed, as opposed to reading this file."""
         return self._importing.failed
 
     def all(self, files: Sequence[Path]) -> int:
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         try:
             status = super().all(files)
             self._importing.finish()
         except KeyboardInterrupt:
             self._importing.clear()
-            print("edgewater: interrupted; the same command goes on from there", file=sys.stderr, flush=True)
+            print("edgewater: interrupted; run the same command to resume", file=sys.stderr, flush=True)
             sys.stdout.flush()
-            # What was accepted is synced; threads that wait for a network need not be waited for.
+            # Accepted rows are already synced, so exit without waiting for threads that are blocked on the network.
             os._exit(_INTERRUPTED)
         except BaseException:
             self._importing.clear()
@@ -334,63 +350,63 @@ class _Bringing(_Each):
         if self._rows or self._importing.waited:
             print(
                 f"{self._rows:,} rows, {self._readings:,} readings: durable in the log after "
-                f"{time.monotonic() - began_s:.1f} s",
+                f"{time.monotonic() - started_s:.1f} s",
                 flush=True,
             )
         return status
 
-    def one(self, path: Path, at: int) -> None:
+    def one(self, path: Path, index: int) -> None:
         from edge_agent.file_import.import_history import Wanted, found_or_planned
         from edgewater.file_formats import Question
 
         options, device = self.answers.options(), self.arguments.device
         while True:
-            wanted = Wanted(
+            request = Wanted(
                 path=path,
                 device=device or default_name(path),
                 named=bool(device),
                 options=options,
                 again=self._again,
             )
-            found = found_or_planned(self._importing.store, wanted)
-            if not isinstance(found, Question):
+            result = found_or_planned(self._importing.store, request)
+            if not isinstance(result, Question):
                 break
-            options = self.answers.answered(path, found, options)
-        number, file = found
+            options = self.answers.answered(path, result, options)
+        file_id, file = result
         if file.finished:
-            print(escaped(f"{path}: all {file.rows:,} rows are there{_whose(file, None)}"), flush=True)
+            print(escaped(f"{path}: all {file.rows:,} rows are already imported{_whose(file, None)}"), flush=True)
             return
-        name = path.name if self._count == 1 else f"{path.name} ({at + 1} of {self._count})"
+        name = path.name if self._count == 1 else f"{path.name} ({index + 1} of {self._count})"
         now_us = self._clock.time_us()
         expires_us = {table: now_us - age_s * 1_000_000 for table, age_s in self._retention_s.items()}
-        tally = self._importing.read(number, file, path, name, expires_us)
+        counts = self._importing.read(file_id, file, path, name, expires_us)
         self._importing.clear()
-        self._rows += tally.rows
-        self._readings += tally.readings
-        print(escaped(f"{path}: {_told(file, tally)}"), flush=True)
-        for line in expired_lines(tally.expired, self._retention_s):
+        self._rows += counts.rows
+        self._readings += counts.readings
+        print(escaped(f"{path}: {_told(file, counts)}"), flush=True)
+        for line in expired_lines(counts.expired, self._retention_s):
             print(line, flush=True)
 
 
 def expired_lines(expired: Mapping[str, int], retention_s: Mapping[str, int]) -> list[str]:
-    """For whoever brought readings that their tables will not keep."""
+    """Return a warning for each table that received readings older than its retention."""
     return [
-        f"  {count:,} of them are older than {retention_s[table] / 86_400:g} days and will be taken out of the table "
-        f"{table}: the setting retention in [worker]"
+        f"  {count:,} of them are older than {retention_s[table] / 86_400:g} days and will be deleted from the table "
+        f"{table}: see the setting retention in [worker]"
         for table, count in expired.items()
     ]
 
 
-def _whose(file: Imported, tally: Tally | None) -> str:
+def _whose(file: Imported, counts: Tally | None) -> str:
     if file.plan.device_index is None:
         return f", device {file.device}"
-    return "" if tally is None else f", {len(tally.devices):,} devices"
+    return "" if counts is None else f", {len(counts.devices):,} devices"
 
 
-def _told(file: Imported, tally: Tally) -> str:
-    text = f"{tally.rows:,} rows, {tally.readings:,} readings{_whose(file, tally)}"
+def _told(file: Imported, counts: Tally) -> str:
+    text = f"{counts.rows:,} rows, {counts.readings:,} readings{_whose(file, counts)}"
     if file.rows:
-        text += f"; the {file.rows:,} rows before them are there"
-    if tally.rejected:
-        text += f"; {tally.rejected:,} could not be read: edgewater dead-letters list"
+        text += f"; the {file.rows:,} rows before them were already imported"
+    if counts.rejected:
+        text += f"; {counts.rejected:,} could not be read: edgewater dead-letters list"
     return text

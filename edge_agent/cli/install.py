@@ -1,4 +1,7 @@
-"""`edgewater agent install|upgrade|uninstall|doctor|bundle`: their options; the work is in `edge_agent/install/`."""
+"""Define `edgewater agent install`, `upgrade`, `uninstall`, `doctor` and `bundle`.
+
+This module only parses options and prints results. The implementation is in `edge_agent/install/`.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +17,10 @@ _TRIAL_S = 120.0
 
 
 def _where(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--user", action="store_true", help="the agent of this user alone, without root")
-    parser.add_argument("--root", type=Path, default=None, metavar="DIR", help="the system whose root folder is DIR")
+    parser.add_argument("--user", action="store_true", help="use a per-user installation, which does not need root")
+    parser.add_argument(
+        "--root", type=Path, default=None, metavar="DIR", help="operate on the system whose root folder is DIR"
+    )
 
 
 def _parser(
@@ -35,7 +40,6 @@ def _parser(
 
 
 def add_install_commands(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `install`, `upgrade`, `uninstall`, `doctor`, `bundle`."""
     _add_install(subcommands)
     _add_upgrade(subcommands)
     _add_uninstall(subcommands)
@@ -47,32 +51,34 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
     parser = _parser(
         subcommands,
         "install",
-        "have the agent run on this device from each boot on",
-        "Install the agent as a service of systemd: a user of its own, settings, identity, spool.\n"
-        "Done again it repairs, and takes other functions. `edgewater agent uninstall` takes all of it back.",
+        "install the agent as a service that starts at boot",
+        "Install the agent as a systemd service, with its own user, settings, certificate and spool.\n"
+        "Run it again to repair the installation or add function files. `edgewater agent uninstall` removes it.",
         "  sudo edgewater agent install boiler.py --join 192.168.1.5:8883#TOKEN\n"
         "  sudo edgewater agent install boiler.py --device pump-7 --mqtt mqtts://broker.example --token TOKEN\n"
         "  edgewater agent install --user --device laptop --mqtt mqtt://10.0.0.5\n",
     )
     parser.add_argument(
-        "files", nargs="*", type=Path, metavar="FILE.py", help="function files (none: measure this machine)"
+        "files", nargs="*", type=Path, metavar="FILE.py", help="function files (default: measure this machine)"
     )
-    parser.add_argument("--device", metavar="NAME", help="name of this device (with --join: this host's)")
-    where = parser.add_mutually_exclusive_group()
-    where.add_argument("--mqtt", metavar="URL", help="brokers, mqtts://host:port, separated by commas")
-    where.add_argument("--join", metavar="LINE", help="HOST:PORT#TOKEN, as `edgewater up --host 0.0.0.0` prints it")
+    parser.add_argument("--device", metavar="NAME", help="name of this device (default with --join: the hostname)")
+    broker_group = parser.add_mutually_exclusive_group()
+    broker_group.add_argument("--mqtt", metavar="URL", help="brokers, mqtts://host:port, separated by commas")
+    broker_group.add_argument(
+        "--join", metavar="LINE", help="HOST:PORT#TOKEN, as `edgewater up --host 0.0.0.0` prints it"
+    )
+    parser.add_argument("--token", default="", metavar="TOKEN", help="enrollment token from `edgewater enroll NAME`")
     parser.add_argument(
-        "--token", default="", metavar="TOKEN", help="get an identity with it (`edgewater enroll NAME`)"
+        "--identity", type=Path, default=None, metavar="DIR", help="copy the key and certificate from this folder"
     )
-    parser.add_argument("--identity", type=Path, default=None, metavar="DIR", help="copy the identity in this folder")
     parser.add_argument(
         "--dir",
         type=Path,
         default=None,
         metavar="DIR",
-        help="folder of the spool, where unsent rows lie (default: /var/lib)",
+        help="folder of the spool, which holds unsent rows (default: under /var/lib)",
     )
-    parser.add_argument("--spool", type=Path, default=None, help=argparse.SUPPRESS)  # the former name of --dir
+    parser.add_argument("--spool", type=Path, default=None, help=argparse.SUPPRESS)  # This is the former name of --dir.
     _add_python(parser)
     parser.add_argument("--no-start", action="store_true", help="start it at the next boot, not now")
     parser.add_argument("--dry-run", action="store_true", help="print each step, and do nothing")
@@ -86,7 +92,7 @@ def _add_python(parser: argparse.ArgumentParser) -> None:
         type=Path,
         default=None,
         metavar="PATH",
-        help="interpreter (default: /usr/bin/python3; with --user: this)",
+        help="Python interpreter (default: /usr/bin/python3, or the current one with --user)",
     )
 
 
@@ -110,12 +116,12 @@ def _install(arguments: argparse.Namespace) -> int:
     joining = None if arguments.join is None else read_line(arguments.join)
     if joining is None and not (arguments.device and arguments.mqtt):
         raise SettingsError(
-            "where does it send? give --join, as `edgewater up --host 0.0.0.0` prints it, or --device and --mqtt"
+            "no broker specified; give --join, as `edgewater up --host 0.0.0.0` prints it, or --device and --mqtt"
         )
     if joining is not None and arguments.token:
         raise SettingsError("--join has a token of its own; leave out --token")
     layout = user_layout(os.environ, os.getuid()) if arguments.user else system_layout(arguments.root)
-    wanted = Wanted(
+    options = Wanted(
         device=arguments.device or default_device(),
         mqtt=arguments.mqtt if joining is None else str(joining.broker),
         joining=joining,
@@ -126,15 +132,15 @@ def _install(arguments: argparse.Namespace) -> int:
         start=not arguments.no_start,
         python=_python(arguments.python, layout.system),
     )
-    check(wanted, layout, dry_run=arguments.dry_run)
-    # Others than root have to reach the program; what is secret gets its own rights.
+    check(options, layout, dry_run=arguments.dry_run)
+    # The program files must be readable by users other than root. Secrets get stricter permissions of their own.
     os.umask(0o022)
-    do_all(list(install_steps(wanted, layout, running_program())), dry_run=arguments.dry_run)
+    do_all(list(install_steps(options, layout, running_program())), dry_run=arguments.dry_run)
     if arguments.dry_run:
         return 0
-    print("installed; `edgewater agent doctor` says how it is" + (" (add --user)" if arguments.user else ""))
+    print("installed; check it with `edgewater agent doctor`" + (" (add --user)" if arguments.user else ""))
     if layout.root is None and not systemd_runs():
-        print(f"systemd does not run here: start what {layout.unit} says at ExecStart yourself")
+        print(f"systemd does not run here: run the ExecStart command of {layout.unit} yourself")
     return 0
 
 
@@ -142,9 +148,9 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
     parser = _parser(
         subcommands,
         "upgrade",
-        "another version, which has to show that it works",
-        "Put another version beside the one in use and start it on trial. When no bridge answers it in time, or it\n"
-        "ends three times before that, the version before runs again: by itself, also after a loss of power.",
+        "install another version, and roll back if it does not work",
+        "Install another version next to the current one and start it on trial. If it reaches no bridge in time, or\n"
+        "exits three times first, the agent rolls back to the previous version automatically, even after a power loss.",
         "  sudo edgewater agent upgrade --to edgewater-0.2.0-aarch64.pyz\n"
         "  sudo python3 edgewater-0.2.0-aarch64.pyz upgrade\n",
     )
@@ -152,11 +158,17 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         "--to", default="", metavar="BUNDLE|WHEEL|VERSION", help="default: the program that runs this command"
     )
     parser.add_argument(
-        "--trial-s", type=float, default=_TRIAL_S, metavar="N", help=f"how long it has (default: {_TRIAL_S:g})"
+        "--trial-s",
+        type=float,
+        default=_TRIAL_S,
+        metavar="N",
+        help=f"seconds allowed to reach a bridge (default: {_TRIAL_S:g})",
     )
     parser.add_argument(
-        "--no-way-back", action="store_true", help="use it at once, also where the old one cannot return"
+        "--no-rollback", action="store_true", help="switch without a trial, even if rolling back would be impossible"
     )
+    # This is the former name of --no-rollback.
+    parser.add_argument("--no-way-back", dest="no_rollback", action="store_true", help=argparse.SUPPRESS)
     _add_python(parser)
     _where(parser)
     parser.set_defaults(run=_upgrade)
@@ -174,7 +186,7 @@ def _upgrade(arguments: argparse.Namespace) -> int:
             program,
             _python(arguments.python, layout.system),
             trial_s=arguments.trial_s,
-            way_back=not arguments.no_way_back,
+            rollback=not arguments.no_rollback,
         )
 
 
@@ -182,11 +194,11 @@ def _add_uninstall(subcommands: argparse._SubParsersAction[argparse.ArgumentPars
     parser = _parser(
         subcommands,
         "uninstall",
-        "take everything of the agent away again",
-        "Stop the agent and remove what `install` made. Rows that were not sent are deleted only after a yes.",
+        "remove the agent from this device",
+        "Stop the agent and remove what `install` created. Unsent rows are deleted only after confirmation.",
         "  sudo edgewater agent uninstall\n  sudo edgewater agent uninstall --keep-data\n",
     )
-    parser.add_argument("--keep-data", action="store_true", help="leave settings, identity and spool")
+    parser.add_argument("--keep-data", action="store_true", help="keep the settings, certificate and spool")
     parser.add_argument("--discard", action="store_true", help="delete rows that were not sent, without asking")
     parser.add_argument("--dry-run", action="store_true", help="print each step, and do nothing")
     _where(parser)
@@ -214,8 +226,8 @@ def _uninstall(arguments: argparse.Namespace) -> int:
             start_again(layout)
             raise
     do_all(steps, dry_run=False)
-    kept = f"; {rows:,} unsent rows are kept in {spool}" if arguments.keep_data and batches else ""
-    print(f"uninstalled{kept}")
+    kept_note = f"; {rows:,} unsent rows are kept in {spool}" if arguments.keep_data and batches else ""
+    print(f"uninstalled{kept_note}")
     return 0
 
 
@@ -224,8 +236,8 @@ def _add_doctor(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]
         subcommands,
         "doctor",
         "find and fix problems on this device",
-        "Look at clock, disk, rights, name resolution, network, TLS, broker, identity, agent, bridge and spool.\n"
-        "The exit status is 1 when a line says fail. A running agent is not disturbed.",
+        "Check the clock, disk, permissions, DNS, network, TLS, broker, certificate, agent, bridge and spool.\n"
+        "The exit status is 1 if any check fails. A running agent is not disturbed.",
         "  sudo edgewater agent doctor\n  edgewater agent doctor --user --json\n",
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
@@ -242,7 +254,8 @@ def _doctor(arguments: argparse.Namespace) -> int:
     findings = list(judge(examine(found_layout(arguments.user, arguments.root))))
     if arguments.json:
         document = [
-            {"name": one.check, "status": one.status, "evidence": one.evidence, "mend": one.fix} for one in findings
+            {"name": finding.check, "status": finding.status, "evidence": finding.evidence, "mend": finding.fix}
+            for finding in findings
         ]
         print(json.dumps({"findings": document}))
     else:
@@ -254,8 +267,8 @@ def _add_bundle(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]
     parser = _parser(
         subcommands,
         "bundle",
-        "one file that installs the agent without a network",
-        "Make one file with this version and its libraries for a kind of device. Python runs it there:\n"
+        "build a single-file offline installer",
+        "Build one file with this version and its dependencies for a platform. Run it on the device with Python:\n"
         "python3 FILE install ..., python3 FILE upgrade.",
         "  edgewater agent bundle --platform aarch64\n  edgewater agent bundle --platform x86_64 --python 3.12\n",
     )
@@ -265,7 +278,7 @@ def _add_bundle(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]
     parser.add_argument(
         "--python", default="3.11,3.13", metavar="VERSIONS", help="default: 3.11,3.13 (Debian 12 and 13)"
     )
-    parser.add_argument("--out", type=Path, default=Path(), metavar="FILE", help="file or folder (default: here)")
+    parser.add_argument("--out", type=Path, default=Path(), metavar="FILE", help="output file or folder (default: .)")
     parser.set_defaults(run=_bundle)
 
 
@@ -274,9 +287,9 @@ def _bundle(arguments: argparse.Namespace) -> int:
     from edge_agent.install.program_files import running_program
 
     versions = tuple(part.strip() for part in arguments.python.split(","))
-    made = make_bundle(running_program(), arguments.platform, versions, arguments.out)
+    bundle_path = make_bundle(running_program(), arguments.platform, versions, arguments.out)
     print(
-        f"{made}  {made.stat().st_size / 1e6:.1f} MB\n"
-        f"on the device: sudo python3 {made.name} install --device NAME --mqtt URL"
+        f"{bundle_path}  {bundle_path.stat().st_size / 1e6:.1f} MB\n"
+        f"on the device: sudo python3 {bundle_path.name} install --device NAME --mqtt URL"
     )
     return 0

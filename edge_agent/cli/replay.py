@@ -1,7 +1,7 @@
-"""`edgewater agent replay`: the options, what is printed, and the exit status.
+"""Define `edgewater agent replay`: its options, output and exit status.
 
-**Delivery**: status 0 when everything is durable in the log; 1 for an error, and 130 after Ctrl-C: then what was
-accepted is in the spool, and the same command goes on.
+The exit status is 0 when everything is durable in the log, 1 after an error and 130 after Ctrl-C. In the last two cases
+the accepted rows are in the spool, and the same command resumes the replay.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from edgewater.protocol.names import check_device
 from edgewater.settings.loading import load
 from edgewater.system.clock import SystemClock
 from edgewater.text.escaping import escaped
+from edgewater.text.plurals import count_of
 
 if TYPE_CHECKING:
     from edge_agent.file_import.replay_run import Replay, ReplayOptions
@@ -40,35 +41,34 @@ _EXAMPLES = """examples:
 
 
 def state_directory() -> Path:
-    """Where positions and what waits are kept, for this user."""
+    """Return the current user's default folder for replay positions and spools."""
     base = os.environ.get("XDG_STATE_HOME", "")
     return (Path(base) if base.startswith("/") else Path("~/.local/state").expanduser()) / "edgewater" / "replay"
 
 
 def add_replay_command(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `replay`."""
     parser = subcommands.add_parser(
         "replay",
         help="send a file as readings of a device",
-        description="Send a CSV, JSON lines or Parquet file, or a spreadsheet, as readings: every other column of "
-        "numbers is a reading's name. Returns when all of it is durable in the log. Interrupted or killed, the same "
-        "command goes on where it was; a file that was sent is not sent again without --again.",
+        description="Send a CSV, JSON lines or Parquet file, or a spreadsheet, as readings. Each numeric column "
+        "becomes a reading. The command returns when all rows are durable in the log. After an interruption or crash, "
+        "run the same command to resume. A file that was already sent is skipped unless you give --again.",
         epilog=_EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
     add("file", metavar="FILE", help="the file: CSV, JSON lines, Parquet or a spreadsheet")
-    add("--device", default=None, metavar="NAME", help="whose readings these are")
-    add("--time", required=True, metavar="COLUMN", help="the column with the rows' times")
+    add("--device", default=None, metavar="NAME", help="the device of these readings")
+    add("--time", required=True, metavar="COLUMN", help="the timestamp column")
     add("--device-column", default="", metavar="COLUMN", help="the column that names each row's device")
-    add("--columns", default="", metavar="A,B", help="the columns to send (default: those of numbers)")
+    add("--columns", default="", metavar="A,B", help="the columns to send (default: all numeric columns)")
     add("--mqtt", default=None, metavar="URL", help="the broker (default: the agent's setting)")
     add("--speed", default="max", metavar="N|max", help="N times as fast as it was recorded (default: max)")
     add("--again", action="store_true", help="send a file again that was sent before")
-    add("--timezone", default="", metavar="NAME", help="of times without a zone, as Europe/Berlin (default: UTC)")
-    add("--time-unit", default="auto", choices=_TIME_UNITS, help="of times that are numbers (default: by magnitude)")
-    add("--format", default="", choices=_FORMATS, help="the file's format, when it has to be this one")
-    add("--delimiter", default="", metavar="CHAR", help="between a CSV's cells (default: the one that fits)")
+    add("--timezone", default="", metavar="NAME", help="zone of naive timestamps, such as Europe/Berlin (default: UTC)")
+    add("--time-unit", default="auto", choices=_TIME_UNITS, help="unit of numeric timestamps (default: by magnitude)")
+    add("--format", default="", choices=_FORMATS, help="fail unless the file has this format")
+    add("--delimiter", default="", metavar="CHAR", help="the CSV delimiter (default: detected)")
     add(
         "--dir",
         type=Path,
@@ -76,10 +76,10 @@ def add_replay_command(subcommands: argparse._SubParsersAction[argparse.Argument
         metavar="DIR",
         help="folder of positions and spools (default: edgewater/replay in the user's state folder)",
     )
-    add("--timeout-s", default="30", metavar="S", help="give up after so long without progress (default: 30)")
+    add("--timeout-s", default="30", metavar="S", help="abort after S seconds without progress (default: 30)")
     add("--mqtt-version", default=None, metavar="V", help="MQTT protocol version: 3.1.1 (default) or 5")
     add("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
-    add_file_options(parser.add_argument_group("where a file leaves it open"), _FILE_OPTIONS)
+    add_file_options(parser.add_argument_group("file format (where it cannot be detected)"), _FILE_OPTIONS)
     parser.set_defaults(run=_run)
 
 
@@ -107,7 +107,7 @@ def _timeout_s(text: str) -> float:
 
 def _device(arguments: argparse.Namespace, settings: AgentSettings) -> str:
     if arguments.device is None and not settings.device and not arguments.device_column:
-        raise SettingsError("whose readings are these? Give --device NAME, or --device-column COLUMN")
+        raise SettingsError("no device specified; give --device NAME, or --device-column COLUMN")
     try:
         name = settings.device or default_device() if arguments.device is None else arguments.device
         return check_device(name)
@@ -142,37 +142,38 @@ def _run(arguments: argparse.Namespace) -> int:
         raise StopError(f"--delimiter is for CSV files, not for {options.format}")
     if options.device_column == options.time:
         raise StopError(f"--time and --device-column both name {quoted(options.time)}; give each its own column")
-    # The progress line says what a replay needs to say.
+    # The progress bar already reports connection problems.
     if not logging.getLogger().isEnabledFor(logging.DEBUG):
         logging.getLogger("edgewater.agent").setLevel(logging.ERROR)
     replay = Replay(options, settings, SystemClock())
     try:
         replay.run()
     except KeyboardInterrupt:
-        _leave(f"interrupted after {replay.result.rows:,} rows; the same command goes on from there")
+        _leave(f"interrupted after {replay.result.rows:,} rows; run the same command to resume")
     print(escaped(_summary(replay, options)))
     return 0
 
 
 def _leave(text: str) -> None:
-    """End at once: what was accepted is synced, and threads that wait for a network need not be waited for."""
+    """Exit without waiting for threads that are blocked on the network. Accepted rows are already synced."""
     print(f"edgewater: {text}", file=sys.stderr, flush=True)
     sys.stdout.flush()
     os._exit(_INTERRUPTED)
 
 
 def _summary(replay: Replay, options: ReplayOptions) -> str:
-    result, seconds = replay.result, replay.progress.seconds
+    result = replay.result
+    seconds = replay.progress.seconds
     name = Path(options.file).name
-    whose = f"{result.devices} devices" if options.device_column else f"device {options.device}"
+    devices = count_of(result.devices, "device") if options.device_column else f"device {options.device}"
     if result.found_sent and not (result.rows or result.dead_letters):
-        text = f"{name} was sent before, for {whose}; nothing is new in it (--again sends it once more)"
+        text = f"{name} was sent before, for {devices}; nothing is new in it (--again sends it once more)"
         if result.batches_waited:
-            text += f"; {result.batches_waited:,} batches that waited from then are durable in the log now"
+            text += f"; {result.batches_waited:,} batches left over from that run are now durable in the log"
         return text
-    letters = "1 dead letter" if result.dead_letters == 1 else f"{result.dead_letters:,} dead letters"
+    dead_letters = "1 dead letter" if result.dead_letters == 1 else f"{result.dead_letters:,} dead letters"
     text = (
-        f"replayed {name} for {whose}: {result.rows:,} rows, {result.readings:,} readings, {letters}, "
+        f"replayed {name} for {devices}: {result.rows:,} rows, {result.readings:,} readings, {dead_letters}, "
         f"durable in the log after {seconds:.1f} s"
     )
     if result.found_sent:

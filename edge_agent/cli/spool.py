@@ -1,4 +1,4 @@
-"""`edgewater agent spool`: what waits in a spool, for people and as JSON."""
+"""Define `edgewater agent spool`, which prints a spool's backlog as text or JSON."""
 
 from __future__ import annotations
 
@@ -18,16 +18,15 @@ __all__ = ["add_spool_command"]
 
 _DEPTH = 3
 _UP_DIRECTORY = Path("edgewater-data")
-"""Where `edgewater up` keeps everything, its agent's spool included."""
+"""The default data folder of `edgewater up`, which also contains its agent's spool."""
 
 
 def add_spool_command(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `spool`."""
     parser = subcommands.add_parser(
         "spool",
-        help="show what waits on this device for the log",
-        description="Show what waits in a spool for the log: by epoch and stream, with what was dropped or damaged. "
-        "Reads only; an agent may run meanwhile.",
+        help="show this device's backlog of unacknowledged batches",
+        description="Show a spool's backlog by epoch (producer session) and stream, including dropped and damaged "
+        "batches. The spool is only read, so the agent can keep running.",
         epilog="examples:\n  edgewater agent spool\n  edgewater agent spool --dir edgewater-data --json\n",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -36,7 +35,7 @@ def add_spool_command(subcommands: argparse._SubParsersAction[argparse.ArgumentP
         type=Path,
         default=None,
         metavar="DIR",
-        help=f"folder of the spool, or one that has spools below it (default: the agent's; then {_UP_DIRECTORY})",
+        help=f"folder of the spool, or a parent folder of several (default: the agent's; then {_UP_DIRECTORY})",
     )
     parser.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
@@ -44,7 +43,7 @@ def add_spool_command(subcommands: argparse._SubParsersAction[argparse.ArgumentP
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    # Only here, so that --dir works beside a settings file with a mistake in it.
+    # Settings are loaded only without --dir, so that --dir works even if the settings file is invalid.
     directory: Path = arguments.dir or load(AgentSettings, "agent", file=arguments.config).dir
     if arguments.dir is None and not directory.exists() and _UP_DIRECTORY.is_dir():
         directory = _UP_DIRECTORY
@@ -59,8 +58,8 @@ def _run(arguments: argparse.Namespace) -> int:
         return 0
     now_s = time.time()
     for view in views:
-        whose = escaped(f"spool {view.path} of device {view.device}")
-        print(f"{whose}: {'these wait' if view.waits else 'nothing waits'}")
+        heading = escaped(f"spool {view.path} of device {view.device}")
+        print(f"{heading}: {'has a backlog' if view.waits else 'no backlog'}")
         for epoch in view.epochs:
             if epoch.batches or epoch.skips:
                 print(
@@ -75,16 +74,16 @@ def _run(arguments: argparse.Namespace) -> int:
                     print(f"    {escaped(stream.stream)}: {counts}")
                 for skip in epoch.skips:
                     rows = f", {skip.rows:,} rows" if skip.rows else ""
-                    print(f"    seqs {skip.seq_first} to {skip.seq_last} will never come: {skip.reason}{rows}")
+                    print(f"    seqs {skip.seq_first} to {skip.seq_last} will never be sent: {skip.reason}{rows}")
     return 0
 
 
 def _when(time_us: int, now_s: float) -> str:
     try:
-        at = datetime.fromtimestamp(time_us / 1e6, UTC)
+        timestamp = datetime.fromtimestamp(time_us / 1e6, UTC)
     except (ValueError, OverflowError, OSError):
         return f"at {time_us} us"
-    return f"{at:%Y-%m-%d %H:%M:%S} UTC ({_span(now_s - time_us / 1e6)})"
+    return f"{timestamp:%Y-%m-%d %H:%M:%S} UTC ({_span(now_s - time_us / 1e6)})"
 
 
 def _span(seconds: float) -> str:

@@ -1,6 +1,7 @@
-"""`edgewater agent replay`: a CSV, JSON lines or Parquet file as readings of a device, each row exactly once.
+"""Send the rows of CSV, JSON, Parquet and spreadsheet files to the log, each row exactly once.
 
-    file -> source (rows with positions) -> reader (time, values) -> lanes (a spool and a sender a device) -> MQTT
+    file -> parsed rows -> one spool and sender per device -> MQTT
 
-**Delivery**: the position in the file is in the spool's transaction with the rows up to it; see `position.py`.
+The `import_*` modules implement `edgewater import`, and the `replay_*` modules implement `edgewater agent replay`. Both
+commands store their position in the file in the same transaction as the rows up to that position.
 """

@@ -1,10 +1,12 @@
-"""Sends the rows of a replayed file, for each device that is in it through a spool and a sender of its own: a lane.
+"""Send a file's rows through a separate spool and sender for each device in the file.
 
-A lane has one unit under way: the next one is handed over when the last was accepted, so that units are accepted in the
-order of the file even while a full spool makes them wait.
+Rows are submitted in chunks. A chunk is a group of batches that the spool accepts in one transaction. A device's next
+chunk is submitted only after the previous one was accepted, which keeps the file's order even while the spool is full.
 
-**Delivery**: through `sender.py`, as an agent's batches. `drained` is true when all that was accepted is durable in the
-log. **Bounds**: one unit a lane is under way and one is being gathered; LANES_MAX lanes at once (`run.py`).
+Guarantees: batches are delivered by `uplink/sender.py`, like those of an agent. `drained` is true once all accepted
+batches are durable in the log.
+
+Limits: each device has one chunk in flight and one being collected. The callers limit how many senders are open.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from edgewater.protocol import acknowledgements
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
+from edgewater.text.plurals import count_of
 
 from .replay_batcher import Gathering
 from .replay_position import Position
@@ -36,11 +39,11 @@ __all__ = ["Lane", "Lanes"]
 
 _POLL_S = 0.02
 _QUIET_S = 1.5
-"""A connection takes a moment; only then its absence is worth a word."""
+"""Connecting takes a moment, so problems are shown only after this long without progress."""
 
 
 class Lane:
-    """One device's way to the log."""
+    """The spool and MQTT sender of one device."""
 
     def __init__(self, device: str, spool: Spool, sender: Sender) -> None:
         self.device = device
@@ -49,7 +52,7 @@ class Lane:
         self.position: Position | None = None
         self.gathering: Gathering | None = None
         self.sent = 0
-        """Rows up to here are in the spool already, from an earlier run."""
+        """An earlier run has already put the rows up to this line into the spool."""
         self.seen = False
         """Whether the file has a row of this device."""
         self.under_way = False
@@ -57,27 +60,27 @@ class Lane:
         self._started = False
 
     def start(self) -> None:
-        """Connect and send; the spool belongs to the sender's thread from now on."""
+        """Connect and start sending. From now on, the spool belongs to the sender's thread."""
         if not self._started:
             self._started = True
             self.sender.start()
 
     def submit(self, batches: Sequence[NewBatch], properties: Mapping[str, str | None]) -> None:
-        """Hand over a unit, when none is under way."""
-        assert not self.under_way, "one unit a lane"
+        """Submit a chunk and the spool properties to store with it. No other chunk may be in flight."""
+        assert not self.under_way, "only one chunk per device may be in flight"
         self.start()
         self.under_way = True
         crash_point("replay.batch.before")
-        unit = dataclasses.replace(batches[0], followers=tuple(batches[1:]), properties=properties)
-        self.sender.submit(Submitted(self, unit))
+        chunk = dataclasses.replace(batches[0], followers=tuple(batches[1:]), properties=properties)
+        self.sender.submit(Submitted(self, chunk))
 
     @property
     def drained(self) -> bool:
-        """Whether everything handed over is durable in the log."""
+        """Whether everything that was submitted is durable in the log."""
         return self.sender.idle
 
     def close(self) -> None:
-        """End the sender, close the spool."""
+        """Stop the sender and close the spool."""
         if self._started:
             self.sender.stop()
         else:
@@ -85,10 +88,10 @@ class Lane:
 
 
 class Lanes:
-    """The lanes of one run."""
+    """The open device senders of one import or replay."""
 
     def __init__(self, directory: Path, settings: AgentSettings, timeout_s: float, clock: Clock) -> None:
-        """SettingsError for URLs that are none."""
+        """Raise SettingsError if a broker URL is invalid."""
         self._directory = directory
         self._settings = settings
         self._timeout_s = timeout_s
@@ -100,24 +103,24 @@ class Lanes:
         self._progress_at_s = clock.monotonic_s()
         self._endpoints = parse_mqtt_endpoints(settings.mqtt, "--mqtt")
 
-    # -- opening and closing -----------------------------------------------------------------------------------
-
     def find(self, device: str) -> Lane | None:
-        """The open lane of a device."""
+        """Return the device's sender, or None if it is not open."""
         return self._open.get(device)
 
     def all(self) -> list[Lane]:
-        """Every open lane."""
         return list(self._open.values())
 
     def open(self, device: str) -> Lane:
-        """Open a device's spool, in a folder of its own. StopError: in use, another device's, damaged."""
+        """Open the device's spool in its own folder and return its sender, which is not started yet.
+
+        Raise StopError if the spool is in use, belongs to another device or is damaged.
+        """
         spool = self._spool(device)
-        lane = self._open[device] = Lane(device, spool, self.sender_of(spool))
-        return lane
+        device_sender = self._open[device] = Lane(device, spool, self.sender_of(spool))
+        return device_sender
 
     def write(self, device: str, properties: Mapping[str, str | None]) -> None:
-        """Write properties into the spool of a device that has no lane any more."""
+        """Write properties to the spool of a device whose sender is closed."""
         spool = self._spool(device)
         try:
             spool.write_properties(properties)
@@ -129,15 +132,16 @@ class Lanes:
         return Spool(
             self._directory / device,
             device,
-            # Nothing may be dropped: a replay can wait.
+            # Never drop rows when the spool is full: reading the file can wait.
             SpoolSettings(settings.spool_bytes_max, "reject", settings.compress, settings.ledger),
             self._clock,
             random_32=lambda: secrets.randbits(32),
         )
 
     def sender_of(self, spool: Spool) -> Sender:
-        """The sender of a spool that was opened, not started."""
-        settings, generator = self._settings, random.SystemRandom()
+        """Create the sender for an open spool, without starting it."""
+        settings = self._settings
+        generator = random.SystemRandom()
         uplink = Uplink(
             UplinkSettings(settings.unacked_bytes_max, settings.stall_s),
             generator,
@@ -150,33 +154,31 @@ class Lanes:
             connect=Connector(settings, spool.device),
             clock=self._clock,
             answer=self._answered,
-            # The device itself may be away for months with a full spool.
+            # This is not the device's only spool, so do not let the log expire its older sessions. The real device may
+            # be offline for months with a full spool.
             closes=False,
         )
 
-    def close(self, lane: Lane) -> None:
-        """Close one lane."""
-        del self._open[lane.device]
-        self._batches_done += lane.spool.counts.trimmed_batches
-        lane.close()
+    def close(self, device_sender: Lane) -> None:
+        """Close one device's sender and remove it from the pool."""
+        del self._open[device_sender.device]
+        self._batches_done += device_sender.spool.counts.trimmed_batches
+        device_sender.close()
 
-    def _answered(self, lane: Lane, refused: str) -> None:
-        """In the sender's thread."""
+    def _answered(self, device_sender: Lane, rejection_reason: str) -> None:
+        """Record that the spool accepted or rejected a chunk. This runs in the sender's thread."""
         crash_point("replay.batch.accepted")
-        lane.refused = refused
-        lane.under_way = False
+        device_sender.refused = rejection_reason
+        device_sender.under_way = False
         self._changed.set()
-
-    # -- waiting -----------------------------------------------------------------------------------------------
 
     @property
     def batches_waiting(self) -> int:
-        """Batches in the spools that are not durable in the log."""
-        return sum(lane.spool.batches for lane in self._open.values())
+        """The number of spooled batches that are not yet durable in the log."""
+        return sum(device_sender.spool.batches for device_sender in self._open.values())
 
     def wait_until(self, condition: Callable[[], bool], tick: Callable[[], None]) -> None:
-        """Wait for the senders; `tick` is called now and then. StopError when one of them cannot go on, or when there
-        was no progress for the time allowed."""
+        """Wait until `condition` is true, calling `tick` periodically. Raise StopError as `check` does."""
         while True:
             self.check()
             tick()
@@ -186,47 +188,52 @@ class Lanes:
             self._changed.clear()
 
     def check(self) -> None:
-        """StopError when a sender cannot go on, or when there was no progress for the time allowed."""
+        """Raise StopError if a sender has failed or there was no progress within the timeout."""
         now_s = self._clock.monotonic_s()
-        for lane in self._open.values():
-            if lane.sender.failure is not None:
-                raise _as_stop(lane.sender.failure)
-            if lane.refused:
-                raise StopError(f"the spool of {lane.device} refused a batch for good: {lane.refused}")
-        progress = self._batches_done + sum(lane.spool.counts.trimmed_batches for lane in self._open.values())
-        waiting = [lane for lane in self._open.values() if not lane.drained]
-        if progress != self._progress or not waiting:
-            self._progress, self._progress_at_s = progress, now_s
+        for device_sender in self._open.values():
+            if device_sender.sender.failure is not None:
+                raise _as_stop(device_sender.sender.failure)
+            if device_sender.refused:
+                raise StopError(
+                    f"the spool of {device_sender.device} permanently rejected a batch: {device_sender.refused}"
+                )
+        progress = self._batches_done + sum(
+            device_sender.spool.counts.trimmed_batches for device_sender in self._open.values()
+        )
+        pending = [device_sender for device_sender in self._open.values() if not device_sender.drained]
+        if progress != self._progress or not pending:
+            self._progress = progress
+            self._progress_at_s = now_s
         elif now_s - self._progress_at_s >= self._timeout_s:
-            raise StopError(self._stalled(waiting[0]))
+            raise StopError(self._stalled(pending[0]))
 
     def trouble(self) -> str:
-        """What keeps the first lane that waits from going on, in a few words; empty when nothing is known."""
+        """Return a few words on why the first blocked sender is stuck, or "" if no problem is known."""
         if self._clock.monotonic_s() - self._progress_at_s < _QUIET_S:
             return ""
-        for lane in self._open.values():
-            status = lane.sender.status
-            if not lane.drained and not status.session_answered:
+        for device_sender in self._open.values():
+            status = device_sender.sender.status
+            if not device_sender.drained and not status.session_answered:
                 return "no bridge answers" if status.connected_url else status.last_error or "no answer yet"
         return ""
 
-    def _stalled(self, lane: Lane) -> str:
-        status = lane.sender.status
+    def _stalled(self, device_sender: Lane) -> str:
+        status = device_sender.sender.status
         url = status.connected_url or ", ".join(str(parse_mqtt_url(endpoint.url)) for endpoint in self._endpoints)
-        if status.session_answered and lane.under_way and status.last_error:
+        if status.session_answered and device_sender.under_way and status.last_error:
             reason = status.last_error
         elif status.session_answered:
-            reason = f"the bridge behind {url} answers, but nothing became durable in the log; look at its output"
+            reason = f"the bridge behind {url} answers, but nothing became durable in the log; check its output"
         elif status.connected_url:
-            reason = f"the broker {url} takes messages, but no bridge answers there; start it: edgewater bridge run"
+            reason = f"the broker {url} accepts messages, but no bridge answers there; start it: edgewater bridge run"
         elif "refuses the connection" in status.last_error:
             reason = status.last_error
         else:
-            known = status.last_error or f"{url}: no answer"
-            reason = f"the broker cannot be reached ({known}); check --mqtt, or start one: edgewater up"
+            cause = status.last_error or f"{url}: no answer"
+            reason = f"the broker cannot be reached ({cause}); check --mqtt, or start one: edgewater up"
         return (
-            f"no progress for {self._timeout_s:g} s: {reason}. Nothing is lost: {self.batches_waiting} batches wait in "
-            f"{self._directory}, and the same command goes on from there"
+            f"no progress for {self._timeout_s:g} s: {reason}. Nothing is lost: the spools in {self._directory} "
+            f"hold {count_of(self.batches_waiting, 'batch', 'batches')}; run the same command to resume"
         )
 
 

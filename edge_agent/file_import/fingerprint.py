@@ -1,7 +1,8 @@
-"""Knows a file again by what is in it, also when it has another name, is packed anew, or has grown since.
+"""Recognize a file by its content, even if it was renamed, recompressed or appended to.
 
-A mark is how much of a file was there, and the SHA-256 of that: bytes of a text as it is unpacked, rows of a
-spreadsheet or a Parquet file, whose bytes change everywhere when a row is added.
+A fingerprint is the length of a prefix of the file and the SHA-256 of that prefix. Text files are measured in
+uncompressed bytes. Spreadsheets and Parquet files are measured in rows, because adding a row changes their bytes
+everywhere.
 """
 
 from __future__ import annotations
@@ -20,44 +21,49 @@ __all__ = ["Mark", "marks_of"]
 
 
 class Mark(NamedTuple):
-    """The first `extent` bytes or rows of a file, and their digest."""
+    """The digest of the first `extent` bytes or rows of a file."""
 
     extent: int
     digest: str
 
 
 def marks_of(path: Path, extents: Iterable[int]) -> list[Mark]:
-    """The marks of a file at these extents, as far as it reaches, and last the one of all of it. StopError: it cannot
-    be read."""
-    content, wanted = content_of(path), sorted(set(extents), reverse=True)
-    digest, at, found = hashlib.sha256(), 0, []
-    for piece, length in _pieces(path, content):
+    """Return a fingerprint for each of `extents` that lies within the file. The last one covers the whole file.
+
+    Raise StopError if the file cannot be read.
+    """
+    content = content_of(path)
+    remaining = sorted(set(extents), reverse=True)
+    digest = hashlib.sha256()
+    position = 0
+    fingerprints = []
+    for chunk, length in _pieces(path, content):
         start = 0
-        while wanted and wanted[-1] <= at + length:
-            extent = wanted.pop()
-            # An extent counts the bytes of a text, but the rows of other files, where each piece is one row.
-            end = extent - at if content.kind == "text" else (extent - at) * len(piece)
-            digest.update(piece[start:end])
+        while remaining and remaining[-1] <= position + length:
+            extent = remaining.pop()
+            # Extents count bytes in text files. In other files they count rows, and each chunk is one row.
+            end = extent - position if content.kind == "text" else (extent - position) * len(chunk)
+            digest.update(chunk[start:end])
             start = end
-            found.append(Mark(extent, digest.hexdigest()))
-        digest.update(piece[start:])
-        at += length
-    if not found or found[-1].extent != at:
-        found.append(Mark(at, digest.hexdigest()))
-    return found
+            fingerprints.append(Mark(extent, digest.hexdigest()))
+        digest.update(chunk[start:])
+        position += length
+    if not fingerprints or fingerprints[-1].extent != position:
+        fingerprints.append(Mark(position, digest.hexdigest()))
+    return fingerprints
 
 
 def _pieces(path: Path, content: Content) -> Iterator[tuple[bytes, int]]:
-    """(bytes, how much of the file they are)."""
+    """Yield each chunk of bytes to hash, together with its length in bytes (text files) or rows (other files)."""
     if content.kind == "text":
         try:
             with opened(path, content) as file:
-                while piece := file.read(limits.MIB):
-                    yield piece, len(piece)
+                while chunk := file.read(limits.MIB):
+                    yield chunk, len(chunk)
         except DAMAGED as error:
-            raise StopError(f"file {path} is damaged: {error}; get it anew") from None
+            raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
     elif content.kind == "excel":
-        # A workbook grows in its longest sheet: that one is last.
+        # New rows are expected in the longest sheet, so it is hashed last.
         for rows in sorted(excel_sheets(path).values(), key=lambda rows: sum(1 for _ in rows())):
             for row in rows():
                 yield repr(row).encode("utf-8", "surrogateescape"), 1

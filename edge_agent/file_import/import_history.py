@@ -1,4 +1,4 @@
-"""Whether a file was imported before, and where it goes on: by what is in it, and by how it is read."""
+"""Decide whether a file was imported before and where to resume, based on its content and its format options."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["Wanted", "found_or_planned"]
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """A file to import. `named`: whether the user has named the device, else it is called as the file is."""
+    """A file to import. `named` is true if the user named the device. Otherwise `device` comes from the file name."""
 
     path: Path
     device: str
@@ -24,63 +24,76 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
     again: bool = False
 
 
-def found_or_planned(store: Store, wanted: Wanted) -> tuple[int, Imported] | Question:
-    """The file with its number, as it goes on, or with a new plan. StopError: it cannot be read."""
-    marks = marks_of(wanted.path, store.extents())
-    end, plan = marks[-1], None
-    for mark in reversed(marks):
-        for number, known in store.files(mark.extent):
-            if mark.digest != known.digest or not _same_device(wanted, known):
+def found_or_planned(store: Store, request: Wanted) -> tuple[int, Imported] | Question:
+    """Return the file's id and import record: an earlier one to resume, or a new one.
+
+    Return a Question instead if the format is ambiguous. Raise StopError if the file cannot be read.
+    """
+    fingerprints = marks_of(request.path, store.extents())
+    whole_file = fingerprints[-1]
+    plan = None
+    for fingerprint in reversed(fingerprints):
+        for file_id, previous in store.files(fingerprint.extent):
+            if fingerprint.digest != previous.digest or not _same_device(request, previous):
                 continue
-            if not _says_nothing_new(wanted.options, known.options):
-                plan = plan or plan_of(wanted.path, wanted.options)
+            if not _says_nothing_new(request.options, previous.options):
+                plan = plan or plan_of(request.path, request.options)
                 if isinstance(plan, Question):
                     return plan
-                if _reading(plan) != _reading(known.plan):
+                if _reading(plan) != _reading(previous.plan):
                     continue
-            if known.finished and wanted.again:
-                return _new(store, wanted, end, plan)
-            return _going_on(store, number, known, mark, end, wanted.path)
-    return _new(store, wanted, end, plan)
+            if previous.finished and request.again:
+                return _new(store, request, whole_file, plan)
+            return _going_on(store, file_id, previous, fingerprint, whole_file, request.path)
+    return _new(store, request, whole_file, plan)
 
 
-def _new(store: Store, wanted: Wanted, end: Mark, plan: Plan | Question | None) -> tuple[int, Imported] | Question:
-    plan = plan or plan_of(wanted.path, wanted.options)
+def _new(
+    store: Store, request: Wanted, whole_file: Mark, plan: Plan | Question | None
+) -> tuple[int, Imported] | Question:
+    plan = plan or plan_of(request.path, request.options)
     if isinstance(plan, Question):
         return plan
-    device = wanted.device if wanted.named else store.device_of(wanted.device)
+    device = request.device if request.named else store.device_of(request.device)
     return store.new_file(), Imported(
-        path=str(wanted.path.absolute()),
+        path=str(request.path.absolute()),
         device=device,
-        options=wanted.options,
+        options=request.options,
         plan=plan,
-        extent=end.extent,
-        digest=end.digest,
+        extent=whole_file.extent,
+        digest=whole_file.digest,
     )
 
 
-def _going_on(store: Store, number: int, known: Imported, mark: Mark, end: Mark, path: Path) -> tuple[int, Imported]:
-    if mark == end:
-        return number, known
-    # What it was before stays known as well, for a copy that has not grown. What was not finished cannot.
+def _going_on(
+    store: Store, file_id: int, previous: Imported, matched: Mark, whole_file: Mark, path: Path
+) -> tuple[int, Imported]:
+    if matched == whole_file:
+        return file_id, previous
+    # The file has grown. If its import had finished, keep the old record too, so that a copy of the shorter file is
+    # still recognized. An unfinished record is replaced.
     grown = msgspec.structs.replace(
-        known, path=str(path.absolute()), extent=end.extent, digest=end.digest, finished=False
+        previous, path=str(path.absolute()), extent=whole_file.extent, digest=whole_file.digest, finished=False
     )
-    return (store.new_file() if known.finished else number), grown
+    return (store.new_file() if previous.finished else file_id), grown
 
 
-def _same_device(wanted: Wanted, known: Imported) -> bool:
-    """A file of another name is another device's, unless it is the one of before with a new name."""
-    if wanted.named:
-        return wanted.device == known.device
-    return known.path == str(wanted.path.absolute()) or not Path(known.path).exists()
+def _same_device(request: Wanted, previous: Imported) -> bool:
+    """Return True if the request is for the same device as the earlier import.
+
+    Unless the user names the device, a file at another path belongs to another device. The exception is a renamed file,
+    recognized by its old path being gone.
+    """
+    if request.named:
+        return request.device == previous.device
+    return previous.path == str(request.path.absolute()) or not Path(previous.path).exists()
 
 
-def _says_nothing_new(options: Options, known: Options) -> bool:
-    """Whether all that the user says now was said before; what is not said now still holds."""
-    return all(not value or value == getattr(known, name) for name, value in msgspec.structs.asdict(options).items())
+def _says_nothing_new(options: Options, previous: Options) -> bool:
+    """Return True if each option given now has the same value as before. Omitted options keep their earlier values."""
+    return all(not value or value == getattr(previous, name) for name, value in msgspec.structs.asdict(options).items())
 
 
 def _reading(plan: Plan) -> Plan:
-    """A plan without what only counts."""
+    """Return the plan without its row count, time range and notes, so that two plans can be compared."""
     return msgspec.structs.replace(plan, row_count=0, first_us=0, last_us=0, notes=())

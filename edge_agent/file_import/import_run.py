@@ -1,14 +1,15 @@
-"""Brings files into the log, each row once, whatever is killed at any moment.
+"""Import files into the log exactly once, even if the process is killed at any point.
 
-    plan -> batches of a file -> store (with the position behind them) -> each device's spool -> MQTT -> log
+    plan -> batches of the file -> import store (with the file position) -> each device's spool -> MQTT -> log
 
-Files hold the rows of many devices mixed. The store (`import_store.py`) collects them by device, so that a device's
-spool is opened when there is a batch worth sending, and files may have more devices than connections are open.
+A file can interleave the rows of many devices. The store (`import_store.py`) groups them by device. A device's spool is
+thus opened only when there is a batch worth sending, and a file can have more devices than there are open connections.
 
-A spool keeps, in the transaction of its batches, up to which number of the store it has them. So what was under way
-when the process died is neither sent again nor left out.
+Each spool records the id of the last chunk it took from the store, in the same transaction as the batches. A chunk that
+was in flight when the process died is therefore neither duplicated nor lost.
 
-**Bounds**: WAITING_ROWS_MAX readings in the store, then reading waits; LANES_MAX devices at once.
+Limits: reading pauses while the store holds more than PENDING_ROWS_MAX readings. At most OPEN_SENDERS_MAX devices send
+at once.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ __all__ = ["Importing", "Tally"]
 
 LANES_MAX = 64
 UNIT_ROWS = 16_384
-"""Readings of a batch: with 20 bytes each they stay below BATCH_BYTES_MAX whatever they are."""
+"""The number of readings in a batch. At 20 bytes each, they always fit into BATCH_BYTES_MAX."""
 WAITING_ROWS_MAX = 4 * limits.MIB
 TEXT_CHARACTERS_MAX = 96 * limits.KIB
 LETTER_CHARACTERS_MAX = 64 * limits.KIB
@@ -56,7 +57,7 @@ assert 4 * (LETTER_CHARACTERS_MAX + 3 * DEAD_LETTER_CHARACTERS_MAX) < limits.BAT
 
 @dataclass(slots=True)
 class Tally:
-    """What was read. `expired`: by table, readings that are older than it keeps them."""
+    """Counts for one file. `expired` counts the readings that are older than their table's retention."""
 
     rows: int = 0
     readings: int = 0
@@ -66,7 +67,7 @@ class Tally:
 
 
 class _Piece(msgspec.Struct, array_like=True):
-    """Readings that wait: columns as they came from the file."""
+    """The columns of a pending chunk of readings, as they were read from the file."""
 
     names: tuple[str, ...]
     ts: bytes
@@ -80,89 +81,85 @@ class Importing:
     def __init__(
         self, directory: Path, settings: AgentSettings, timeout_s: float, clock: Clock, lanes: Lanes | None = None
     ) -> None:
-        """`directory` keeps what was imported; StopError when another import uses it."""
+        """Open the import store in `directory`. Raise StopError if another import is using it."""
         self.store = Store(directory)
         self._clock = clock
         self._lanes = lanes or Lanes(directory / "devices", settings, timeout_s, clock)
         self._waiting = self.store.waiting()
-        """Rows in the store by device, without those handed to its spool."""
+        """The number of stored rows per device that have not been submitted to its spool."""
         self._handed: dict[str, int] = {}
-        """Up to which number of the store a device's spool has it, or is just taking it."""
+        """The id of the last chunk submitted to each device's spool, whether accepted yet or not."""
         self._under_way: dict[str, int] = {}
-        """The number that a spool is just taking."""
+        """The id of the last chunk that each spool is currently accepting."""
         self._sent: dict[str, int] = {}
-        """What the store may forget."""
+        """The id up to which each device's chunks can be deleted from the store."""
         self.waited = bool(self._waiting)
-        """Whether an earlier run has left something to send."""
+        """Whether an earlier run left rows to send."""
         self.failed = False
-        """Whether the way to the log is what ended it."""
+        """Whether sending failed, as opposed to reading a file."""
         self.progress: Progress | None = None
 
-    # -- a file ------------------------------------------------------------------------------------------------
+    def read(self, file_id: int, file: Imported, path: Path, name: str, expires_us: Mapping[str, int]) -> Tally:
+        """Read the rows after the file's stored position. They are sent in the background, and `finish` sends the rest.
 
-    def read(self, number: int, file: Imported, path: Path, name: str, expires_us: Mapping[str, int]) -> Tally:
-        """Take in the rows behind the file's position; they are sent meanwhile, the last of them by `finish`.
-
-        `name` is shown; what is before `expires_us` of its table will not be kept.
+        `name` labels the progress bar. Readings older than their table's entry in `expires_us` are counted as expired.
         """
-        tally = Tally()
+        counts = Tally()
         self.progress = Progress(name, file.plan.row_count, self._clock, began=file.position.row)
         for batch in read_batches(file.plan, path, file.position):
-            tally.rows += batch.rows
-            tally.rejected += len(batch.rejected)
-            waiting = self._pieces(batch, file, path, tally, expires_us)
+            counts.rows += batch.rows
+            counts.rejected += len(batch.rejected)
+            chunks = self._pieces(batch, file, path, counts, expires_us)
             file = msgspec.structs.replace(file, position=batch.position, rows=file.rows + batch.rows)
-            self._accept(number, file, waiting)
-            self.progress.rows, self.progress.end = tally.rows, file.position.row
-            for each in batch.rejected:
-                self.progress.put_aside(f"{path.name}:{each.row}", each.reason)
+            self._accept(file_id, file, chunks)
+            self.progress.rows = counts.rows
+            self.progress.end = file.position.row
+            for rejected in batch.rejected:
+                self.progress.put_aside(f"{path.name}:{rejected.row}", rejected.reason)
             self._wait(lambda: sum(self._waiting.values()) <= WAITING_ROWS_MAX)
-        self._accept(number, msgspec.structs.replace(file, finished=True), [])
-        return tally
+        self._accept(file_id, msgspec.structs.replace(file, finished=True), [])
+        return counts
 
-    def _accept(self, number: int, file: Imported, waiting: Sequence[Waiting]) -> None:
+    def _accept(self, file_id: int, file: Imported, chunks: Sequence[Waiting]) -> None:
         crash_point("import.accept.before")
-        self.store.accept(number, file, waiting, self._sent.items())
+        self.store.accept(file_id, file, chunks, self._sent.items())
         crash_point("import.accept.after")
         self._sent.clear()
-        for device, rows, _, _ in waiting:
+        for device, rows, _, _ in chunks:
             self._waiting[device] = self._waiting.get(device, 0) + rows
 
     def _pieces(
-        self, batch: Batch, file: Imported, path: Path, tally: Tally, expires_us: Mapping[str, int]
+        self, batch: Batch, file: Imported, path: Path, counts: Tally, expires_us: Mapping[str, int]
     ) -> list[Waiting]:
-        found = []
+        chunks = []
         for stream, parts in ((READINGS, batch.numbers), (READINGS_TEXT, batch.texts)):
             before_us = expires_us.get(stream)
             for part in parts:
                 device = file.device if part.device is None else self.store.device_of(part.device)
-                tally.devices.add(device)
-                tally.readings += len(part.ts_us)
+                counts.devices.add(device)
+                counts.readings += len(part.ts_us)
                 if before_us is not None and part.ts_us and min(part.ts_us) < before_us:
-                    tally.expired[stream] += sum(ts_us < before_us for ts_us in part.ts_us)
-                found += [(device, len(cut.ts_us), stream, _encoded(cut)) for cut in _cut(part)]
+                    counts.expired[stream] += sum(ts_us < before_us for ts_us in part.ts_us)
+                chunks += [(device, len(chunk.ts_us), stream, _encoded(chunk)) for chunk in _cut(part)]
         if batch.rejected:
-            place = path.name[-_PLACE_CHARACTERS:].encode("utf-8", "backslashreplace").decode()
-            found += _letters(file.device, batch.rejected, place, self._clock.time_us())
-        return found
-
-    # -- devices -----------------------------------------------------------------------------------------------
+            file_name = path.name[-_PLACE_CHARACTERS:].encode("utf-8", "backslashreplace").decode()
+            chunks += _letters(file.device, batch.rejected, file_name, self._clock.time_us())
+        return chunks
 
     def finish(self) -> None:
-        """Wait until everything is durable in the log. StopError when there is no progress."""
-        self._wait(lambda: not self._waiting and all(lane.drained for lane in self._lanes.all()), everything=True)
+        """Wait until everything is durable in the log. Raise StopError if there is no progress."""
+        self._wait(lambda: not self._waiting and all(sender.drained for sender in self._lanes.all()), everything=True)
         self._settle()
         self.store.forget(self._sent.items())
 
     def clear(self) -> None:
-        """Take the progress bar away."""
         if self.progress is not None:
             self.progress.clear()
 
     def close(self) -> None:
-        """End connections; what waits stays for the next run."""
-        for lane in self._lanes.all():
-            self._lanes.close(lane)
+        """Close the connections and the store. Unsent rows remain for the next run."""
+        for sender in self._lanes.all():
+            self._lanes.close(sender)
         self.store.close()
 
     def _wait(self, condition: Any, *, everything: bool = False) -> None:
@@ -173,76 +170,76 @@ class Importing:
             raise
 
     def _turn(self, *, everything: bool = False) -> None:
-        """Give spools what is worth a batch; `everything`: also what is not, as when too much waits."""
+        """Submit the rows of each device that has enough for a full batch.
+
+        Partial batches are submitted too if `everything` is true or the store is more than half full.
+        """
         self._settle()
         everything = everything or sum(self._waiting.values()) > WAITING_ROWS_MAX // 2
-        full = [device for device, rows in self._waiting.items() if everything or rows >= UNIT_ROWS]
-        for device in sorted(full, key=self._waiting.__getitem__, reverse=True):
-            lane = self._lane(device)
-            if lane is None:
+        ready = [device for device, rows in self._waiting.items() if everything or rows >= UNIT_ROWS]
+        for device in sorted(ready, key=self._waiting.__getitem__, reverse=True):
+            sender = self._lane(device)
+            if sender is None:
                 break
-            if not lane.under_way:
-                self._hand(lane)
+            if not sender.under_way:
+                self._hand(sender)
         if self.progress is not None:
             self.progress.tick(lambda: (self._lanes.batches_waiting, self._lanes.trouble()))
 
     def _settle(self) -> None:
-        """Note what the spools have by now."""
         for device in [device for device in self._under_way if not self._is_under_way(device)]:
             self._sent[device] = self._under_way.pop(device)
 
     def _is_under_way(self, device: str) -> bool:
-        lane = self._lanes.find(device)
-        # One that was closed had taken it.
-        return lane is not None and lane.under_way
+        sender = self._lanes.find(device)
+        # A sender is closed only after its spool has accepted the chunk.
+        return sender is not None and sender.under_way
 
     def _lane(self, device: str) -> Lane | None:
-        """The device's open spool; None while too many others are at work."""
-        lane = self._lanes.find(device)
-        if lane is not None:
-            return lane
+        """Return the device's sender, or None if the maximum number of senders are open and all are busy."""
+        sender = self._lanes.find(device)
+        if sender is not None:
+            return sender
         if len(self._lanes.all()) >= LANES_MAX:
-            idle = next((each for each in self._lanes.all() if not each.under_way and each.drained), None)
+            idle = next((other for other in self._lanes.all() if not other.under_way and other.drained), None)
             if idle is None:
                 return None
             self._lanes.close(idle)
-        lane = self._lanes.open(device)
-        store, _, number = lane.spool.properties(_PROPERTY).get(_PROPERTY, "").partition(" ")
-        if store == self.store.id and int(number) > self._handed.get(device, 0):
-            # It had them when an earlier run was killed.
-            self._handed[device] = int(number)
-            self.store.forget([(device, int(number))])
+        sender = self._lanes.open(device)
+        store_id, _, chunk_id = sender.spool.properties(_PROPERTY).get(_PROPERTY, "").partition(" ")
+        if store_id == self.store.id and int(chunk_id) > self._handed.get(device, 0):
+            # The spool accepted these chunks just before an earlier run was killed.
+            self._handed[device] = int(chunk_id)
+            self.store.forget([(device, int(chunk_id))])
             self._waiting[device] = self.store.waiting().get(device, 0)
-        lane.start()
-        return lane
+        sender.start()
+        return sender
 
-    def _hand(self, lane: Lane) -> None:
-        device = lane.device
-        found = self.store.next(device, self._handed.get(device, 0), UNIT_ROWS)
-        if not found:
+    def _hand(self, sender: Lane) -> None:
+        device = sender.device
+        chunks = self.store.next(device, self._handed.get(device, 0), UNIT_ROWS)
+        if not chunks:
             self._waiting.pop(device, None)
             return
-        last = found[-1][0]
-        lane.submit(_unit(found), {_PROPERTY: f"{self.store.id} {last}"})
-        self._handed[device] = self._under_way[device] = last
-        self._waiting[device] -= sum(rows for _, rows, _, _ in found)
+        last_id = chunks[-1][0]
+        sender.submit(_unit(chunks), {_PROPERTY: f"{self.store.id} {last_id}"})
+        self._handed[device] = self._under_way[device] = last_id
+        self._waiting[device] -= sum(rows for _, rows, _, _ in chunks)
         if self._waiting[device] <= 0:
             del self._waiting[device]
 
 
-# -- columns -------------------------------------------------------------------------------------------------------
-
-
 def _cut(part: Readings) -> Iterable[Readings]:
-    """Pieces that fit into a batch each."""
+    """Split readings into parts that each fit into one batch."""
     if isinstance(part.values, array):
         ends = [*range(UNIT_ROWS, len(part.ts_us), UNIT_ROWS), len(part.ts_us)]
     else:
-        ends, characters = [], 0
-        for at, text in enumerate(part.values):
+        ends = []
+        characters = 0
+        for index, text in enumerate(part.values):
             characters += len(str(text)) + 20
-            if characters > TEXT_CHARACTERS_MAX and (not ends or ends[-1] < at):
-                ends.append(at)
+            if characters > TEXT_CHARACTERS_MAX and (not ends or ends[-1] < index):
+                ends.append(index)
                 characters = len(str(text)) + 20
         ends = [end for end in ends if end] + [len(part.ts_us)]
     start = 0
@@ -253,15 +250,15 @@ def _cut(part: Readings) -> Iterable[Readings]:
 
 
 def _encoded(part: Readings) -> bytes:
-    values = part.values.tobytes() if isinstance(part.values, array) else [str(each) for each in part.values]
+    values = part.values.tobytes() if isinstance(part.values, array) else [str(value) for value in part.values]
     return msgspec.msgpack.encode(_Piece(part.names, part.ts_us.tobytes(), part.codes.tobytes(), values))
 
 
-def _unit(found: Sequence[tuple[int, int, str, bytes]]) -> list[NewBatch]:
-    """What waits as batches: one for all readings that are numbers, the others as they are."""
-    pieces = [msgspec.msgpack.decode(body, type=_Piece) for _, _, stream, body in found if stream == READINGS]
-    batches = [_numbers(pieces)] if pieces else []
-    for _, rows, stream, body in found:
+def _unit(chunks: Sequence[tuple[int, int, str, bytes]]) -> list[NewBatch]:
+    """Convert chunks to batches. All numeric readings share one batch, and every other chunk becomes its own."""
+    numeric_chunks = [msgspec.msgpack.decode(body, type=_Piece) for _, _, stream, body in chunks if stream == READINGS]
+    batches = [_numbers(numeric_chunks)] if numeric_chunks else []
+    for _, rows, stream, body in chunks:
         if stream == READINGS_TEXT:
             batches.append(_texts(msgspec.msgpack.decode(body, type=_Piece), rows))
         elif stream == DEAD_LETTERS:
@@ -269,65 +266,70 @@ def _unit(found: Sequence[tuple[int, int, str, bytes]]) -> list[NewBatch]:
     return batches
 
 
-def _codes(pieces: Sequence[_Piece]) -> tuple[array[int], tuple[str, ...]]:
-    """The codes of all pieces for one list of names."""
-    known: dict[str, int] = {}
+def _codes(chunks: Sequence[_Piece]) -> tuple[array[int], tuple[str, ...]]:
+    """Merge the chunks' dictionary-encoded name columns, and return the codes and the shared list of names."""
+    code_by_name: dict[str, int] = {}
     codes = array("i")
-    for piece in pieces:
-        new = [known.setdefault(name, len(known)) for name in piece.names]
-        own = array("i", piece.codes)
-        codes.extend(own if new == list(range(len(new))) else array("i", map(new.__getitem__, own)))
-    return array("B", codes) if len(known) <= 256 else codes, tuple(known)
+    for chunk in chunks:
+        new_codes = [code_by_name.setdefault(name, len(code_by_name)) for name in chunk.names]
+        chunk_codes = array("i", chunk.codes)
+        codes.extend(
+            chunk_codes
+            if new_codes == list(range(len(new_codes)))
+            else array("i", map(new_codes.__getitem__, chunk_codes))
+        )
+    return array("B", codes) if len(code_by_name) <= 256 else codes, tuple(code_by_name)
 
 
-def _numbers(pieces: Sequence[_Piece]) -> NewBatch:
+def _numbers(chunks: Sequence[_Piece]) -> NewBatch:
     ts, values = array("q"), array("d")
-    for piece in pieces:
-        assert isinstance(piece.values, bytes), "numbers"
-        ts.frombytes(piece.ts)
-        values.frombytes(piece.values)
-    codes, names = _codes(pieces)
+    for chunk in chunks:
+        assert isinstance(chunk.values, bytes), "numbers"
+        ts.frombytes(chunk.ts)
+        values.frombytes(chunk.values)
+    codes, names = _codes(chunks)
     body = wire.encode_columns(
         [columns.timestamps("ts", ts), columns.dictionary("name", codes, names), columns.floats("value", values)]
     )
     return NewBatch(READINGS, len(ts), body, _FUNCTION)
 
 
-def _texts(piece: _Piece, rows: int) -> NewBatch:
-    assert isinstance(piece.values, list), "texts"
-    codes, names = _codes([piece])
+def _texts(chunk: _Piece, rows: int) -> NewBatch:
+    assert isinstance(chunk.values, list), "texts"
+    codes, names = _codes([chunk])
     body = wire.encode_columns(
         [
-            columns.timestamps("ts", array("q", piece.ts)),
+            columns.timestamps("ts", array("q", chunk.ts)),
             columns.dictionary("name", codes, names),
-            columns.strings("value", piece.values),
+            columns.strings("value", chunk.values),
         ]
     )
     return NewBatch(READINGS_TEXT, rows, body, _FUNCTION)
 
 
-def _letters(device: str, rejected: Sequence[Rejected], place: str, now_us: int) -> list[Waiting]:
-    """Dead letters, as many a batch as surely fit."""
-    found, part, characters = [], list[Rejected](), 0
-    for each in rejected:
-        part.append(each)
-        characters += min(len(each.text), DEAD_LETTER_CHARACTERS_MAX) + min(
-            len(each.reason), DEAD_LETTER_CHARACTERS_MAX
-        )
+def _letters(device: str, rejected: Sequence[Rejected], file_name: str, now_us: int) -> list[Waiting]:
+    """Group rejected rows into chunks of dead letters that are sure to fit into one batch each."""
+    chunks = []
+    part: list[Rejected] = []
+    characters = 0
+    for row in rejected:
+        part.append(row)
+        characters += min(len(row.text), DEAD_LETTER_CHARACTERS_MAX) + min(len(row.reason), DEAD_LETTER_CHARACTERS_MAX)
         if characters > LETTER_CHARACTERS_MAX:
-            found.append((device, len(part), DEAD_LETTERS, _letter_body(part, place, now_us)))
-            part, characters = [], 0
+            chunks.append((device, len(part), DEAD_LETTERS, _letter_body(part, file_name, now_us)))
+            part = []
+            characters = 0
     if part:
-        found.append((device, len(part), DEAD_LETTERS, _letter_body(part, place, now_us)))
-    return found
+        chunks.append((device, len(part), DEAD_LETTERS, _letter_body(part, file_name, now_us)))
+    return chunks
 
 
-def _letter_body(part: Sequence[Rejected], place: str, now_us: int) -> bytes:
+def _letter_body(part: Sequence[Rejected], file_name: str, now_us: int) -> bytes:
     return wire.encode_columns(
         [
             columns.timestamps("ts", [now_us] * len(part)),
-            columns.strings("payload", [shown(each.text) for each in part]),
-            columns.strings("reason", [shown(each.reason) for each in part]),
-            columns.strings("place", [f"{place}:{each.row}" for each in part]),
+            columns.strings("payload", [shown(row.text) for row in part]),
+            columns.strings("reason", [shown(row.reason) for row in part]),
+            columns.strings("place", [f"{file_name}:{row.row}" for row in part]),
         ]
     )

@@ -1,10 +1,10 @@
-"""What an import remembers, in one SQLite file: how far each file was read, and the readings that wait to be sent.
+"""Store an import's state in one SQLite file: the position in each file, and the readings waiting to be sent.
 
-Readings come in by file and leave by device. Those of some rows and the position behind them are one transaction, so
-that after a crash reading goes on exactly there. What waits is handed to the devices' spools (`import_run.py`), which
-remember in their own transaction up to which number they have it.
+Readings are added file by file and removed device by device. A group of readings and the file position after them are
+written in one transaction, so reading resumes exactly there after a crash. `import_run.py` moves the pending readings
+to the devices' spools. Each spool records the last id it has received in the same transaction as the batches.
 
-**Bounds**: what waits is bounded by who adds it; a file that was imported costs about 1 kB for ever.
+Limits: the caller limits the number of pending readings. Each imported file takes about 1 kB forever.
 """
 
 from __future__ import annotations
@@ -43,16 +43,19 @@ CREATE TABLE devices (device TEXT PRIMARY KEY, name TEXT NOT NULL UNIQUE) WITHOU
 """
 
 Waiting: TypeAlias = tuple[str, int, str, bytes]
-"""Device, rows, stream and a body that only `import_run.py` reads."""
+"""The device, row count, stream and body of unsent rows. Only `import_run.py` decodes the body."""
 
 
 class Imported(msgspec.Struct, frozen=True, kw_only=True):
-    """A file that was imported, or is under way. It is known by what it begins with: `extent` and `digest` (see
-    `file_marks.py`), so that one that has grown goes on."""
+    """The record of a finished or unfinished import of one file.
+
+    The file is identified by `extent` and `digest` of its beginning (see `fingerprint.py`), so the import of a file
+    that has grown can be resumed.
+    """
 
     path: str
     device: str
-    """Of rows that name none."""
+    """The device of rows that do not name one."""
     options: Options
     plan: Plan
     extent: int
@@ -63,10 +66,10 @@ class Imported(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Store:
-    """Open for one process at a time."""
+    """The import database. Only one process can have it open at a time."""
 
     def __init__(self, directory: Path) -> None:
-        """StopError: in use by another import, a newer version's, or damaged."""
+        """Raise StopError if the store is in use, is damaged or was written by a newer version."""
         self.path = directory / _FILE_NAME
         try:
             make_folder(directory)
@@ -77,34 +80,34 @@ class Store:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             os.close(self._lock)
-            raise StopError(f"another import is at work in {directory}; start this one when it has ended") from None
+            raise StopError(f"another import is running in {directory}; wait until it has finished") from None
         try:
             self._database = sqlite3.connect(self.path, isolation_level=None)
             self._prepare()
         except sqlite3.Error as error:
             os.close(self._lock)
             raise self._failed(error) from None
-        found = self._database.execute("SELECT value FROM about WHERE name = 'id'").fetchone()
-        self.id: str = found[0]
-        """A store of another folder has another one."""
+        row = self._database.execute("SELECT value FROM about WHERE name = 'id'").fetchone()
+        self.id: str = row[0]
+        """A random id that tells this store from those in other folders."""
 
     def _prepare(self) -> None:
-        run = self._database.execute
-        run("PRAGMA journal_mode = WAL")
-        run("PRAGMA synchronous = FULL")
-        (version,) = run("PRAGMA user_version").fetchone()
+        execute = self._database.execute
+        execute("PRAGMA journal_mode = WAL")
+        execute("PRAGMA synchronous = FULL")
+        (version,) = execute("PRAGMA user_version").fetchone()
         if version > _VERSION:
             raise StopError(f"{self.path} has version {version}, this program knows {_VERSION}; upgrade Edgewater")
         if not version:
             with self._transaction():
                 for statement in filter(None, _SCHEMA.split(";\n")):
-                    run(statement)
-                run("INSERT INTO about VALUES ('id', ?)", (secrets.token_hex(8),))
-                run(f"PRAGMA application_id = {_APPLICATION_ID}")
-                run(f"PRAGMA user_version = {_VERSION}")
+                    execute(statement)
+                execute("INSERT INTO about VALUES ('id', ?)", (secrets.token_hex(8),))
+                execute(f"PRAGMA application_id = {_APPLICATION_ID}")
+                execute(f"PRAGMA user_version = {_VERSION}")
 
     def _failed(self, error: sqlite3.Error) -> StopError:
-        return StopError(f"{self.path}: {error}; check the disk, then give the same command again")
+        return StopError(f"{self.path}: {error}; check the disk, then run the same command again")
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
@@ -121,66 +124,65 @@ class Store:
             raise self._failed(error) from None
 
     def close(self) -> None:
-        """Close it, then let others have it."""
+        """Close the database, then release the lock."""
         self._database.close()
         os.close(self._lock)
 
-    # -- files -------------------------------------------------------------------------------------------------
-
     def extents(self) -> set[int]:
-        """Those at which a file that was imported may end."""
+        """Return the distinct lengths of all recorded files."""
         return {extent for (extent,) in self._database.execute("SELECT DISTINCT extent FROM files")}
 
     def files(self, extent: int) -> list[tuple[int, Imported]]:
-        """The files of this extent with their numbers, the latest first."""
+        """Return the id and record of each file with this length, newest first."""
         rows = self._database.execute("SELECT id, file FROM files WHERE extent = ? ORDER BY id DESC", (extent,))
-        return [(number, msgspec.json.decode(file, type=Imported)) for number, file in rows]
+        return [(file_id, msgspec.json.decode(file, type=Imported)) for file_id, file in rows]
 
     def new_file(self) -> int:
-        """A number for a file that is not among them yet."""
         (last,) = self._database.execute("SELECT coalesce(max(id), 0) FROM files").fetchone()
         return int(last) + 1
 
-    # -- what waits --------------------------------------------------------------------------------------------
-
-    def accept(self, number: int, file: Imported, waiting: Iterable[Waiting], sent: Iterable[tuple[str, int]]) -> None:
-        """Keep what waits and the position behind it, all or nothing; forget what was sent."""
+    def accept(self, file_id: int, file: Imported, chunks: Iterable[Waiting], sent: Iterable[tuple[str, int]]) -> None:
+        """Atomically store `chunks` and the file's new position, and delete the chunks that `sent` covers."""
         with self._transaction() as database:
             database.executemany("DELETE FROM waiting WHERE device = ? AND id <= ?", sent)
-            database.executemany("INSERT INTO waiting (device, rows, stream, body) VALUES (?, ?, ?, ?)", waiting)
+            database.executemany("INSERT INTO waiting (device, rows, stream, body) VALUES (?, ?, ?, ?)", chunks)
             database.execute(
-                "INSERT OR REPLACE INTO files VALUES (?, ?, ?)", (number, file.extent, msgspec.json.encode(file))
+                "INSERT OR REPLACE INTO files VALUES (?, ?, ?)", (file_id, file.extent, msgspec.json.encode(file))
             )
 
     def forget(self, sent: Iterable[tuple[str, int]]) -> None:
-        """Forget what a device's spool has, up to a number each."""
+        """Delete the chunks that the spools already have. `sent` pairs each device with its last spooled chunk id."""
         with self._transaction() as database:
             database.executemany("DELETE FROM waiting WHERE device = ? AND id <= ?", sent)
 
     def waiting(self) -> dict[str, int]:
-        """How many rows wait of each device."""
+        """Return the number of pending rows of each device."""
         return dict(self._database.execute("SELECT device, sum(rows) FROM waiting GROUP BY device").fetchall())
 
     def next(self, device: str, after: int, rows_max: int) -> list[tuple[int, int, str, bytes]]:
-        """What waits of a device behind number `after`: (number, rows, stream, body), in order; at least one."""
-        found: list[tuple[int, int, str, bytes]] = []
+        """Return the device's chunks with ids above `after`, in order, as (id, rows, stream, body).
+
+        The chunks hold at most `rows_max` rows in total, except that the first chunk is always returned.
+        """
+        chunks: list[tuple[int, int, str, bytes]] = []
         rows = 0
-        for each in self._database.execute(
+        for chunk in self._database.execute(
             "SELECT id, rows, stream, body FROM waiting WHERE device = ? AND id > ? ORDER BY id", (device, after)
         ):
-            rows += each[1]
-            if found and rows > rows_max:
+            rows += chunk[1]
+            if chunks and rows > rows_max:
                 break
-            found.append(each)
-        return found
-
-    # -- devices -----------------------------------------------------------------------------------------------
+            chunks.append(chunk)
+        return chunks
 
     def device_of(self, name: str) -> str:
-        """The device's name for what a file calls it. Two that would become one get names of their own, for good."""
-        found = self._database.execute("SELECT device FROM devices WHERE name = ?", (name,)).fetchone()
-        if found is not None:
-            return str(found[0])
+        """Return the valid device name for a name found in a file.
+
+        If two names would map to the same device, the later one gets a hash suffix. The mapping is permanent.
+        """
+        row = self._database.execute("SELECT device FROM devices WHERE name = ?", (name,)).fetchone()
+        if row is not None:
+            return str(row[0])
         device = device_name(name)
         if self._database.execute("SELECT 1 FROM devices WHERE device = ?", (device,)).fetchone():
             digest = hashlib.sha256(name.encode("utf-8", "surrogateescape")).hexdigest()[:_DISTINCT_CHARACTERS]

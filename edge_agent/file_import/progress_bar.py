@@ -1,7 +1,7 @@
-"""How far a replay is: a bar on a terminal, a line every few seconds elsewhere; and the rows it could not read.
+"""Show the progress of an import or replay, and report unreadable rows.
 
-**Bounds**: at most SHOWN_S between two lines on a terminal, LINES_S elsewhere; the first UNREADABLE_SHOWN unreadable
-rows are printed, all are counted.
+A terminal gets a progress bar, redrawn at most every BAR_INTERVAL_S. Other outputs get a line every LINE_INTERVAL_S.
+Only the first UNREADABLE_ROWS_PRINTED unreadable rows are printed, but all are counted.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import TextIO
 
 from edgewater.system.clock import Clock
 from edgewater.text.escaping import escaped
+from edgewater.text.plurals import count_of
 
 __all__ = ["Progress"]
 
@@ -24,10 +25,12 @@ _BAR_CHARACTERS = 24
 
 
 class Progress:
-    """The display of one run."""
+    """The progress display for one file. The caller updates `rows` and `end`, the position reached in the file."""
 
     def __init__(self, name: str, size: int, clock: Clock, stream: TextIO | None = None, began: int = 0) -> None:
-        """`size` and `end` are in one unit; an earlier run came to `began`."""
+        """`size` is the file's length and `began` is the position that an earlier run reached, in the same unit as
+        `end`.
+        """
         self._name = name
         self._began = began
         self.size = size
@@ -43,36 +46,35 @@ class Progress:
 
     @property
     def seconds(self) -> float:
-        """Since the run began."""
+        """The time since the run started."""
         return self._clock.monotonic_s() - self._began_s
 
     def say(self, text: str) -> None:
-        """Print a line; the bar comes back below it."""
+        """Print a line. The next update redraws the bar below it."""
         self.clear()
         print(escaped(text), file=self._stream, flush=True)
 
     def clear(self) -> None:
-        """Take the bar away."""
+        """Erase the bar."""
         if self._drawn:
             self._stream.write("\r\x1b[K")
             self._stream.flush()
             self._drawn = False
 
-    def put_aside(self, place: str, reason: str) -> None:
-        """An unreadable row."""
+    def put_aside(self, location: str, reason: str) -> None:
         self.unreadable += 1
         if self.unreadable <= UNREADABLE_SHOWN:
-            self.say(f"{place}: {reason}")
+            self.say(f"{location}: {reason}")
         elif self.unreadable == UNREADABLE_SHOWN + 1:
             self.say("more rows cannot be read; they are counted and go to dead letters like these")
 
-    def tick(self, waiting: Callable[[], tuple[int, str]]) -> None:
-        """Show how far it is, when it is time: `waiting` says how many batches wait, and what troubles them."""
+    def tick(self, get_backlog: Callable[[], tuple[int, str]]) -> None:
+        """Update the display if it is due. `get_backlog` returns the number of pending batches and any problem."""
         now_s = self._clock.monotonic_s()
         if now_s - self._shown_at_s < (SHOWN_S if self._bar else LINES_S):
             return
         self._shown_at_s = now_s
-        text = self._text(*waiting())
+        text = self._text(*get_backlog())
         if self._bar:
             self._stream.write(f"\r{text[: shutil.get_terminal_size().columns - 1]}\x1b[K")
             self._stream.flush()
@@ -80,31 +82,30 @@ class Progress:
         else:
             print(escaped(text), file=self._stream, flush=True)
 
-    def _text(self, batches: int, trouble: str) -> str:
+    def _text(self, batches: int, problem: str) -> str:
         share = min(1.0, self.end / max(1, self.size))
         rate = self.rows / max(self.seconds, 0.001)
         parts = [f"{share:4.0%}", f"{self.rows:,} rows"]
-        if not trouble:
+        if not problem:
             parts.append(f"{rate:,.0f} rows/s")
             if self._began < self.end < self.size:
-                left_s = self.seconds * (self.size - self.end) / (self.end - self._began)
-                parts.append(f"{_duration(left_s)} left")
+                remaining_s = self.seconds * (self.size - self.end) / (self.end - self._began)
+                parts.append(f"{_duration(remaining_s)} left")
         if batches:
-            parts.append(f"{batches} batches wait")
-        if trouble:
-            parts.append(trouble)
+            parts.append(f"{count_of(batches, 'batch', 'batches')} pending")
+        if problem:
+            parts.append(problem)
         text = escaped(", ".join(parts))
         if not self._bar:
             return f"{self._name}: {text}"
-        if trouble:
-            # The line is short: what troubles it is more than the bar.
+        if problem:
+            # Space is limited, and the problem matters more than the bar.
             return text
         filled = round(share * _BAR_CHARACTERS)
         return f"[{'#' * filled}{'.' * (_BAR_CHARACTERS - filled)}] {text}"
 
 
 def _duration(seconds: float) -> str:
-    """Roughly, for people."""
     if seconds < 90:
         return f"{seconds:.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"

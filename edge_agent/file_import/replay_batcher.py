@@ -1,10 +1,10 @@
-"""Rows of one device on their way into its spool: gathered until there are enough for a batch, then one unit.
+"""Collect one device's replayed rows until there are enough to submit to its spool.
 
-A unit is everything that is accepted together: batches of `readings`, one of `dead_letters`, and the position behind
-the last of its rows.
+The spool accepts a chunk in one transaction: batches of `readings`, a batch of `dead_letters`, and the file position
+after the last row.
 
-**Bounds**: a unit is full at READINGS_FULL readings, LETTERS_FULL dead letters or LETTER_CHARACTERS_FULL characters of
-them; batches have at most READINGS_MAX readings.
+Limits: a chunk is full at READINGS_FULL readings, DEAD_LETTERS_FULL dead letters or DEAD_LETTER_CHARACTERS_FULL
+characters of dead letters. A batch has at most READINGS_MAX readings.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ READINGS_MAX = 16_384
 LETTERS_FULL = 256
 LETTER_CHARACTERS_FULL = 64 * limits.KIB
 FUNCTION = REPLAYED
-# The largest batch, uncompressed, with names of rows.NAMES_BYTES_MAX.
+# The largest batch must fit uncompressed, with names that total `replay_file.NAMES_BYTES_MAX`.
 assert READINGS_MAX * (8 + 8 + 4) + 128 * limits.KIB < limits.BATCH_BYTES_MAX
-# A dead letter's payload and reason in UTF-8, with the last one gathered.
+# Dead letters must fit as UTF-8, including the last one, which takes the chunk over its limit.
 assert 4 * (LETTER_CHARACTERS_FULL + 3 * DEAD_LETTER_CHARACTERS_MAX) < limits.BATCH_BYTES_MAX
 
 
 def shown(text: str) -> str:
-    """What could not be read, as text that a table can hold."""
+    """Truncate `text` for a dead letter, and escape it if it cannot be encoded as UTF-8."""
     with contextlib.suppress(UnicodeEncodeError):
         text.encode()
         return text[:DEAD_LETTER_CHARACTERS_MAX]
@@ -41,7 +41,7 @@ def shown(text: str) -> str:
 
 
 class Gathering:
-    """What was gathered of one device since its last unit."""
+    """The readings and dead letters of one device that have not been submitted yet."""
 
     def __init__(self, names: Sequence[str]) -> None:
         self._names = tuple(names)
@@ -61,7 +61,7 @@ class Gathering:
 
     @property
     def full(self) -> bool:
-        """Whether it is time for a unit."""
+        """Whether there is enough to submit a chunk."""
         return (
             len(self._ts) >= READINGS_FULL
             or len(self._letters) >= LETTERS_FULL
@@ -69,26 +69,25 @@ class Gathering:
         )
 
     def add(self, ts_us: int, values: Sequence[float | None]) -> int:
-        """Add a row; the number of its readings."""
+        """Add a row and return its number of readings. Values that are None are skipped."""
         if None not in values:
             self._codes.extend(self._all_codes)
-            self._values.extend(values)  # type: ignore[arg-type]  # no None among them
+            self._values.extend(values)  # type: ignore[arg-type] # None was ruled out above.
             self._ts.extend([ts_us] * len(values))
             return len(values)
-        there = [(code, value) for code, value in enumerate(values) if value is not None]
-        self._codes.extend([code for code, _ in there])
-        self._values.extend([value for _, value in there])
-        self._ts.extend([ts_us] * len(there))
-        return len(there)
+        present = [(code, value) for code, value in enumerate(values) if value is not None]
+        self._codes.extend([code for code, _ in present])
+        self._values.extend([value for _, value in present])
+        self._ts.extend([ts_us] * len(present))
+        return len(present)
 
     def put_aside(self, ts_us: int, payload: str, reason: str, place: str) -> None:
-        """Add a dead letter."""
         reason = reason[:DEAD_LETTER_CHARACTERS_MAX]
         self._letters.append((ts_us, payload, reason, place[-DEAD_LETTER_CHARACTERS_MAX:]))
         self._characters += len(payload) + len(reason)
 
     def take(self) -> list[NewBatch]:
-        """The batches of a unit, in order; nothing is gathered afterwards."""
+        """Return the collected rows as batches, in order, and empty the batcher."""
         batches = []
         for start in range(0, len(self._ts), READINGS_MAX):
             part = slice(start, start + READINGS_MAX)

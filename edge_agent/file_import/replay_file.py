@@ -1,7 +1,7 @@
-"""The file of `edgewater agent replay`: how it is read, and the positions by which a later run goes on in it.
+"""Read the file of `edgewater agent replay`, and compute the positions at which a later run can resume.
 
-A position of a text file is a number of bytes, and its digest that of all bytes before it: so a file that has grown is
-known again. Of a spreadsheet or a Parquet file it is a number of rows, with the digest of the whole file.
+In a text file, a position is a byte offset with the digest of all bytes before it, so a file that has grown is still
+recognized. In a spreadsheet or Parquet file, it is a row count with the digest of the whole file.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _SHOWN_NAMES = 20
 
 
 class Row(NamedTuple):
-    """One row: the line where it begins, its time, its device (or ""), and its values in the order of the columns."""
+    """A parsed row: its first line number, timestamp, device (or "") and values in column order."""
 
     line: int
     ts_us: int
@@ -41,7 +41,7 @@ class Row(NamedTuple):
 
 
 class Part(NamedTuple):
-    """Some rows, and the lines among them that are none. `line` and `row` count what of the file is behind them."""
+    """A block of parsed and rejected rows. `line` and `row` count the lines and rows up to the end of the block."""
 
     rows: list[Row]
     bad: list[Rejected]
@@ -50,16 +50,16 @@ class Part(NamedTuple):
 
 
 def listed(names: Sequence[str]) -> str:
-    """The first names, for a message."""
+    """Join the first names for a message, and say how many more there are."""
     more = len(names) - _SHOWN_NAMES
     return escaped(", ".join(names[:_SHOWN_NAMES])) + (f" and {more} more" if more > 0 else "")
 
 
 class ReplayFile:
-    """One file, as long as it is when it is opened."""
+    """A file to replay. Data appended to an uncompressed text file after it was opened is ignored."""
 
     def __init__(self, name: str) -> None:
-        """StopError: not there, empty, or nothing that holds a table."""
+        """Raise StopError if the file is missing, empty or not tabular."""
         if name == "-":
             raise StopError(
                 "standard input cannot be replayed: after a crash the same command reads its file again; save it to a "
@@ -75,37 +75,35 @@ class ReplayFile:
         )
         self._plan: Plan | None = None
 
-    # -- what it says ------------------------------------------------------------------------------------------
-
     def plan(self, options: Options, format: str = "") -> Plan:
-        """Find out how it is read. StopError: two ways fit, or there is nothing to send."""
+        """Detect the file's format. Raise StopError if it is ambiguous or there is nothing to send."""
         plan = plan_of(self._path, options, numbers_only=True)
         if isinstance(plan, Question) and plan.answers[0].field == "start":
-            # Times that are numbers count from 1970, unless somebody says otherwise.
+            # Numeric timestamps are Unix times unless the user specifies otherwise.
             plan = plan_of(self._path, msgspec.structs.replace(options, time_unit="s"), numbers_only=True)
         if isinstance(plan, Question):
-            raise StopError(f"{plan.text()}\nnothing of it was sent; say which with the option")
+            raise StopError(f"{plan.text()}\nnothing was sent from this file; choose one of these options")
         self._check_format(plan, format)
         self._check_names([column.name for column in plan.columns])
-        # What is below a table now may stand between its rows tomorrow.
+        # Do not skip a footer: once the file has grown, those lines will be in the middle of the table.
         table = msgspec.structs.replace(plan.table, footer_line=0, extent=self._marks.size)
         self._plan = msgspec.structs.replace(plan, table=table)
         return self._plan
 
-    def _check_format(self, plan: Plan, wanted: str) -> None:
-        found = {"json": "jsonl"}.get(plan.table.format, plan.table.format)
-        if wanted and found != wanted:
-            raise StopError(f"file {self._path} is {found}, not {wanted}; leave --format away")
+    def _check_format(self, plan: Plan, expected: str) -> None:
+        actual = {"json": "jsonl"}.get(plan.table.format, plan.table.format)
+        if expected and actual != expected:
+            raise StopError(f"file {self._path} is {actual}, not {expected}; omit --format")
         if plan.table.encoding.startswith(("utf-16", "utf-32")):
             name = plan.table.encoding.upper()
             raise StopError(
-                f"file {self._path} is {name}; make it UTF-8 first: iconv -f {name} -t UTF-8 {self._path.name} > "
-                "utf8.csv, or take edgewater import"
+                f"file {self._path} is {name}; convert it to UTF-8 first: iconv -f {name} -t UTF-8 {self._path.name} > "
+                "utf8.csv, or use edgewater import"
             )
-        if found == "jsonl" and not self._is_json_lines():
+        if actual == "jsonl" and not self._is_json_lines():
             raise StopError(
-                f"file {self._path} is JSON, but not an object a line; make it so: jq -c '.[]' {self._path.name}, or "
-                "take edgewater import"
+                f"file {self._path} is JSON, but not one object per line; convert it: jq -c '.[]' {self._path.name}, "
+                "or use edgewater import"
             )
 
     def _is_json_lines(self) -> bool:
@@ -128,65 +126,63 @@ class ReplayFile:
             )
 
     def parts(self, size: int) -> Iterator[Part]:
-        """All of its rows, so many at once. One with a cell that is no number is a bad one as a whole."""
+        """Yield all rows in blocks of `size`. A row with a non-numeric cell is rejected as a whole."""
         plan = self._plan
-        assert plan is not None, "it was planned"
-        cells = [Cells(column) for column in plan.columns]
+        assert plan is not None, "plan() must be called first"
+        parsers = [Cells(column) for column in plan.columns]
         for block, ts, rejected in timed(plan, self._path, Position(), size):
             columns = [block.columns[column.index] for column in plan.columns]
             devices = None if plan.device_index is None else block.columns[plan.device_index]
             rows = []
-            for at, (ts_us, *texts) in enumerate(zip(ts, *columns, strict=True)):
+            for index, (ts_us, *texts) in enumerate(zip(ts, *columns, strict=True)):
                 try:
-                    device = "" if devices is None else check_device(devices[at].strip())
-                    values = [_number(known, text) for known, text in zip(cells, texts, strict=True)]
+                    device = "" if devices is None else check_device(devices[index].strip())
+                    values = [_number(parser, text) for parser, text in zip(parsers, texts, strict=True)]
                 except RejectError as error:
-                    text = ",".join(column[at] for column in block.columns)
-                    rejected.append(Rejected(block.lines[at], text, str(error)))
+                    text = ",".join(column[index] for column in block.columns)
+                    rejected.append(Rejected(block.lines[index], text, str(error)))
                 else:
-                    rows.append(Row(block.lines[at], ts_us, device, values))
+                    rows.append(Row(block.lines[index], ts_us, device, values))
             yield Part(rows, rejected, block.line, block.row)
 
-    # -- positions ---------------------------------------------------------------------------------------------
-
     def digests(self, positions: Iterable[int]) -> dict[int, str]:
-        """Position -> digest, for those that lie in the file."""
+        """Return the digest at each of `positions` that lies within the file."""
         return self._marks.digests(positions)
 
     def line_of(self, position: int) -> int:
-        """Up to which line (or row) a position reaches, of those whose digests were asked for."""
+        """Return the number of the line (or row) that ends at `position`, which must have been passed to `digests`."""
         return self._marks.line_of(position)
 
     def goes_on(self, position: int) -> bool:
-        """Whether the line that ended at this position has grown since."""
+        """Return True if the line that used to end at `position` has since been extended."""
         return self._marks.goes_on(position)
 
     def position_of(self, line: int) -> tuple[int, str]:
-        """The position behind a line (or row), and its digest."""
+        """Return the position after a line (or row), and its digest."""
         return self._marks.position_of(line)
 
 
-def _number(known: Cells, text: str) -> float | None:
-    """A cell as float64, None for an empty one. RejectError: it is none that float64 holds."""
-    number, other = known[text]
+def _number(parser: Cells, text: str) -> float | None:
+    """Parse a cell as float64, or return None if it is empty. Raise RejectError if it is not an exact float64."""
+    number, other = parser[text]
     if other is not None:
         reason = "is no number" if number is None else "has no exact float64"
-        raise RejectError(f"{known.column.name}: {quoted(text.strip())} {reason}")
+        raise RejectError(f"{parser.column.name}: {quoted(text.strip())} {reason}")
     return number
 
 
 def _beside(path: Path) -> str:
-    """A file with nearly that name, when there is none with it."""
+    """Return a "did you mean" hint if `path` is missing and a file with a similar name exists, otherwise ""."""
     try:
-        known = [] if path.exists() else [each.name for each in islice(path.parent.iterdir(), 10_000)]
+        names = [] if path.exists() else [entry.name for entry in islice(path.parent.iterdir(), 10_000)]
     except (OSError, ValueError):
         return ""
-    near = difflib.get_close_matches(path.name, known, n=1)
-    return f" (did you mean {path.parent / near[0]}?)" if near else ""
+    similar = difflib.get_close_matches(path.name, names, n=1)
+    return f" (did you mean {path.parent / similar[0]}?)" if similar else ""
 
 
 class _WholeMarks:
-    """Positions of a file that changes everywhere when a row is added: rows, with the digest of all of it."""
+    """Positions in a spreadsheet or Parquet file, as row counts with the digest of the whole file."""
 
     size = 0
 
@@ -208,7 +204,7 @@ class _WholeMarks:
 
 
 class _TextMarks:
-    """Positions of a text file: its bytes as they are unpacked."""
+    """Positions in a text file, as offsets into its uncompressed bytes."""
 
     def __init__(self, path: Path, content: Content) -> None:
         self.size = 0 if content.packed else path.stat().st_size
@@ -219,37 +215,38 @@ class _TextMarks:
         self._begin()
 
     def lines(self) -> Iterator[bytes]:
-        """Its lines with their ends: LF, CR LF or CR, as the reader counts them."""
+        """Yield the lines with their endings. LF, CR LF and CR each end a line, as they do for the reader."""
         with opened(self._path, self._content) as file:
-            rest = b""
-            while piece := file.read(limits.MIB):
-                found = (rest + piece).splitlines(keepends=True)
-                # The last one may go on, and a CR may have its LF, in the next piece.
-                rest = b"" if found[-1].endswith(b"\n") else found.pop()
-                yield from found
-            if rest:
-                yield rest
+            partial_line = b""
+            while chunk := file.read(limits.MIB):
+                lines = (partial_line + chunk).splitlines(keepends=True)
+                # The last line may continue in the next chunk, and a final CR may be followed by its LF there.
+                partial_line = b"" if lines[-1].endswith(b"\n") else lines.pop()
+                yield from lines
+            if partial_line:
+                yield partial_line
 
     def digests(self, positions: Iterable[int]) -> dict[int, str]:
-        wanted = sorted(set(positions), reverse=True)
-        found: dict[int, str] = {}
-        digest, at = hashlib.sha256(), 0
-        while wanted and wanted[-1] == 0:
-            found[wanted.pop()] = digest.hexdigest()
-        for number, line in enumerate(self.lines() if wanted else (), start=1):
-            while wanted and wanted[-1] <= at + len(line):
-                end = wanted.pop()
-                part = digest.copy()
-                part.update(line[: end - at])
-                found[end] = part.hexdigest()
+        remaining = sorted(set(positions), reverse=True)
+        digests: dict[int, str] = {}
+        digest = hashlib.sha256()
+        offset = 0
+        while remaining and remaining[-1] == 0:
+            digests[remaining.pop()] = digest.hexdigest()
+        for number, line in enumerate(self.lines() if remaining else (), start=1):
+            while remaining and remaining[-1] <= offset + len(line):
+                end = remaining.pop()
+                prefix_digest = digest.copy()
+                prefix_digest.update(line[: end - offset])
+                digests[end] = prefix_digest.hexdigest()
                 self._lines_of[end] = number
-                if line[end - at :].strip(b"\r\n"):
+                if line[end - offset :].strip(b"\r\n"):
                     self._grown.add(end)
-            if not wanted:
+            if not remaining:
                 break
             digest.update(line)
-            at += len(line)
-        return found
+            offset += len(line)
+        return digests
 
     def line_of(self, position: int) -> int:
         return self._lines_of[position]

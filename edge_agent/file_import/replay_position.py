@@ -1,17 +1,19 @@
-"""How far each file was replayed into one spool, as properties that are written with the batches they count.
+"""Track how far each file has been replayed into a spool, using spool properties.
 
-A file is known by what is in it: an offset and the digest of everything before it. So a file that was renamed is the
-same, one that has grown goes on at its old end, and one whose beginning changed is another. Options that change rows
-belong to the name of the property. `docs/internals/spool.md` has the format.
+A file is identified by its content: an offset and the digest of everything before it. A renamed file is thus the same
+file, a file that has grown resumes at its old end, and a file whose beginning has changed is a new file. Options that
+affect the rows are part of the property's name. `docs/internals/spool.md` describes the format.
 
-    sent      rows up to here are in this spool, in this round
-    round     1; `--again` begins the next, once the last one is finished. The spool of `--device` says which round it
-              is for all devices of the file; a device's position of an earlier round counts as 0
-    finished  the last round of which everything was durable in the log when the command ended
+    sent      The offset up to which this spool has the rows of the current round.
+    round     Starts at 1. `--again` starts the next round once the last one has finished. The spool of `--device` sets
+    the round for all devices, and a position from an earlier round counts as 0.
+    finished  The last round that was completely durable in the log when the command exited.
 
-**Delivery**: pure; what `Position.properties` returns has to go into the transaction of the rows that it counts.
-**Bounds**: REMEMBERED_MAX files a spool, the longest unused is forgotten first (and would be sent again); EARLIER_MAX
-earlier ends a file.
+This module does no I/O. The caller must write the result of `ReplayPosition.properties` in the same transaction as the
+rows that it covers.
+
+Limits: a spool remembers FILES_MAX files. The least recently used is forgotten first, and would be sent again. Each
+file keeps up to EARLIER_ENDS_MAX earlier ends.
 """
 
 from __future__ import annotations
@@ -35,11 +37,11 @@ EARLIER_MAX = 16
 _VERSION = 1
 
 End: TypeAlias = tuple[int, str]
-"""Offset, and the digest of everything before it."""
+"""An offset and the digest of everything before it."""
 
 
 class Remembered(msgspec.Struct, frozen=True, kw_only=True):
-    """One property's value."""
+    """The stored progress of one file, which is the value of one spool property."""
 
     version: int = _VERSION
     offset: int
@@ -53,13 +55,13 @@ class Remembered(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def ends(self) -> list[End]:
-        """Every end known, the farthest first."""
+        """All recorded ends of the file, highest offset first."""
         return sorted({(self.offset, self.digest), *self.earlier}, reverse=True)
 
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """The remembered file that a file begins with, up to `end`."""
+    """A stored record whose content matches the current file up to `end`."""
 
     name: str
     remembered: Remembered
@@ -67,61 +69,63 @@ class Match:
 
 
 def options_prefix(options: Mapping[str, object]) -> str:
-    """The beginning of the names of all files that were replayed with these options."""
+    """Return the prefix of the property names of all files replayed with these options."""
     text = json.dumps(options, sort_keys=True, ensure_ascii=True)
     return f"{PREFIX}{hashlib.sha256(text.encode()).hexdigest()[:16]}:"
 
 
-def decoded(properties: Mapping[str, str], where: object) -> dict[str, Remembered]:
-    """The properties of a spool as they are remembered; StopError for what this version does not know."""
-    found = {}
+def decoded(properties: Mapping[str, str], spool_path: object) -> dict[str, Remembered]:
+    """Decode a spool's replay properties. Raise StopError if one is invalid or has an unknown version."""
+    records = {}
     for name, value in properties.items():
         try:
-            remembered = msgspec.json.decode(value, type=Remembered)
+            record = msgspec.json.decode(value, type=Remembered)
         except UNREADABLE as error:
-            raise StopError(f"spool {where} has {name} = {quoted(value)}: {error}; give another --dir") from None
-        if remembered.version != _VERSION:
+            raise StopError(f"spool {spool_path} has {name} = {quoted(value)}: {error}; give another --dir") from None
+        if record.version != _VERSION:
             raise StopError(
-                f"spool {where} knows a replayed file in version {remembered.version}, this program knows {_VERSION}; "
+                f"spool {spool_path} knows a replayed file in version {record.version}, this program knows {_VERSION}; "
                 "upgrade, or give another --dir"
             )
-        found[name] = remembered
-    return found
+        records[name] = record
+    return records
 
 
-def longest(remembered: Mapping[str, Remembered], digests: Mapping[int, str]) -> Match | None:
-    """The match that reaches farthest; of several the one used last."""
+def longest(records: Mapping[str, Remembered], digests: Mapping[int, str]) -> Match | None:
+    """Return the match with the highest offset, preferring the most recently used on a tie."""
     matches = [
-        Match(name, each, end)
-        for name, each in remembered.items()
-        for end in each.ends
+        Match(name, record, end)
+        for name, record in records.items()
+        for end in record.ends
         if digests.get(end[0]) == end[1]
     ]
     return max(matches, key=lambda match: (match.end[0], match.remembered.used_us), default=None)
 
 
 class Position:
-    """How far one spool has the file; `sent` is where to go on."""
+    """One spool's position in the file. `sent` is the offset at which to resume."""
 
     def __init__(
         self,
         prefix: str,
-        known: Mapping[str, Remembered],
+        records: Mapping[str, Remembered],
         match: Match | None,
         *,
         columns: tuple[str, ...],
         round: int,
         new_id: Callable[[], str],
     ) -> None:
-        """`known`: everything that this spool remembers, of any options. `round`: the file's."""
+        """`records` are all records of this spool, for any options. `round` is the file's current round."""
         self._forget: dict[str, str | None] = {}
         self._name = match.name if match is not None else ""
         if match is not None and match.end[0] < match.remembered.offset:
-            # The other file goes on differently from here: its own position must stay.
+            # The recorded file differs from this one after the match, so it must keep its own record.
             self._name = ""
         if not self._name:
             self._name = prefix + new_id()
-            unused = sorted(known, key=lambda name: known[name].used_us)[: max(0, len(known) + 1 - REMEMBERED_MAX)]
+            unused = sorted(records, key=lambda name: records[name].used_us)[
+                : max(0, len(records) + 1 - REMEMBERED_MAX)
+            ]
             self._forget = dict.fromkeys(unused)
         ends: list[End] = []
         self.sent = 0
@@ -142,30 +146,30 @@ class Position:
         )
 
     def properties(self, sent: int, digest: str, used_us: int) -> dict[str, str | None]:
-        """What to write with the batches that hold the rows up to `sent`, where the file has this digest."""
-        now = msgspec.structs.replace(self._remembered, sent=sent, used_us=used_us)
-        if sent >= now.offset:
-            now = msgspec.structs.replace(now, offset=sent, digest=digest)
-        self._remembered = now
-        return {**self._forget, self._name: msgspec.json.encode(now).decode()}
+        """Advance to offset `sent`, whose digest is `digest`, and return the properties to write with the batches."""
+        record = msgspec.structs.replace(self._remembered, sent=sent, used_us=used_us)
+        if sent >= record.offset:
+            record = msgspec.structs.replace(record, offset=sent, digest=digest)
+        self._remembered = record
+        return {**self._forget, self._name: msgspec.json.encode(record).decode()}
 
     @property
     def finished(self) -> bool:
-        """Whether its round is finished."""
+        """Whether the current round has finished."""
         return self._remembered.finished >= self._remembered.round
 
     def begin_round(self, used_us: int) -> dict[str, str | None]:
-        """What to write so that all rows are to be sent once more, by all devices of the file."""
+        """Start a new round, in which all devices send their rows again, and return the properties to write."""
         self.sent = 0
         self._remembered = msgspec.structs.replace(self._remembered, round=self._remembered.round + 1)
         return self.properties(0, "", used_us)
 
     def finish(self, end: End, used_us: int) -> dict[str, str | None]:
-        """What to write when everything up to `end` is durable in the log, for all devices of the file."""
+        """Return the properties to write once all devices' rows up to `end` are durable in the log."""
         self._remembered = msgspec.structs.replace(self._remembered, finished=self._remembered.round)
         return self.properties(*end, used_us)
 
 
-def offsets(remembered: Iterable[Remembered]) -> set[int]:
-    """Every offset whose digest is needed to find a file again, and those at which it goes on."""
-    return {at for each in remembered for at in (each.sent, *(end[0] for end in each.ends))}
+def offsets(records: Iterable[Remembered]) -> set[int]:
+    """Return the offsets whose digests are needed to recognize a file, and those at which a replay would resume."""
+    return {offset for record in records for offset in (record.sent, *(end[0] for end in record.ends))}

@@ -1,16 +1,18 @@
-"""One run of `edgewater agent replay`: from the file to the log, or to where the same command goes on.
+"""Run one `edgewater agent replay`: send a file's rows to the log, resuming where an earlier run stopped.
 
-    1. open the file and the spool of --device; find the file among those that the spools remember; plan how it is read
-    2. with --again, when the last round is finished: begin the next one
-    3. read the rows behind the positions, gather them by device, hand full units to the lanes
-    4. wait until all lanes are drained, and remember that the round is finished
+    1. Open the file and the spool of --device, look up the stored positions and detect the format.
+    2. With --again, start a new round (a repetition of the whole file) if the last one has finished.
+    3. Read the rows after the positions, group them by device and submit full chunks.
+    4. Wait until all senders are drained, and record that the round has finished.
 
-With a device column each device has a lane of its own. Its position says up to where its own rows were sent, so the
-file is read from its beginning, and the rows at or below the position are passed over. Of more than LANES_MAX devices
-the others wait for the next pass over the file. Rows that cannot be read are dead letters of --device.
+With a device column, each device has its own sender and its own position. The file is read from the beginning, and rows
+at or before their device's position are skipped. Devices beyond OPEN_SENDERS_MAX wait for another pass over the file.
+Unreadable rows become dead letters of --device.
 
-**Delivery**: a row is in the spool in the same transaction as the position behind it, so after a crash at any moment
-the next run sends exactly the rest. **Bounds**: LANES_MAX devices at once, DEVICES_MAX in a file.
+Guarantees: a row is spooled in the same transaction as the position after it, so after a crash at any point the next
+run sends exactly the remaining rows.
+
+Limits: OPEN_SENDERS_MAX devices send at once, and a file can have DEVICES_MAX devices.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ _FLUSH_S = 0.2
 
 @dataclass(frozen=True, kw_only=True)
 class ReplayOptions:
-    """The command line, checked. `speed` is infinite for `max`; `device` takes what names no other."""
+    """The validated command line. `speed` is infinite for `max`. `device` gets the rows that name no device."""
 
     file: str
     device: str
@@ -59,7 +61,7 @@ class ReplayOptions:
     time_unit: str = "auto"
     timezone: str = ""
     others: Options = field(default_factory=Options)
-    """What else is said about the file, as its decimal sign."""
+    """Further format options, such as the decimal separator."""
     speed: float = float("inf")
     again: bool = False
     directory: Path
@@ -67,7 +69,7 @@ class ReplayOptions:
 
     @property
     def prefix(self) -> str:
-        """Of the names of positions: everything that changes which rows a file gives."""
+        """The prefix of the position properties' names. It is a hash of all options that affect the resulting rows."""
         names = {
             "time": self.time,
             "device_column": self.device_column,
@@ -81,7 +83,7 @@ class ReplayOptions:
         return options_prefix({**names, **others})
 
     def reading(self, columns: tuple[str, ...]) -> Options:
-        """How to read the file, as far as it was said."""
+        """Return the format options that the user specified, restricted to `columns`."""
         return msgspec.structs.replace(
             self.others,
             time=(self.time,),
@@ -95,8 +97,11 @@ class ReplayOptions:
 
 @dataclass(slots=True)
 class Result:
-    """What a run did. `found_sent`: whether the file, or its beginning, was sent by an earlier run;
-    `batches_waited`: how many were in the spools from earlier runs."""
+    """The counts of one run.
+
+    `found_sent` is true if an earlier run sent the file or its beginning. `leftover_batches` counts the batches that
+    earlier runs left in the spools.
+    """
 
     rows: int = 0
     readings: int = 0
@@ -107,28 +112,27 @@ class Result:
 
 
 class Replay:
-    """See the module; `run` in the main thread."""
+    """One replay of a file. Call `run` from the main thread."""
 
     def __init__(
         self, options: ReplayOptions, settings: AgentSettings, clock: Clock, lanes: Lanes | None = None
     ) -> None:
-        """Check the options and the file. StopError says what a person has to do. `lanes`: others than the real ones,
-        for tests."""
+        """Raise StopError if the options or the file are invalid. Tests can pass a fake sender pool as `lanes`."""
         self._options = options
         self._clock = clock
         self.result = Result()
         zone_of(options.timezone)
         self._lanes = lanes or Lanes(options.directory, settings, options.timeout_s, clock)
         self._file = ReplayFile(options.file)
-        # A name that is not UTF-8 has no place in a table.
+        # Tables can store only valid UTF-8, and a file name may not be.
         self._place = Path(options.file).name[-_PLACE_CHARACTERS:].encode("utf-8", "backslashreplace").decode()
         self.progress = Progress(Path(options.file).name, 0, clock)
         self._pace = Pace(options.speed, clock)
         self._handled = 0
-        """The line (or row) up to which all rows of this pass were dealt with."""
+        """The line (or row) up to which this pass has processed all rows."""
 
     def run(self) -> Result:
-        """Until everything is durable in the log; StopError otherwise."""
+        """Send the file and return once everything is durable in the log. Raise StopError on failure."""
         try:
             self._home = self._lanes.open(self._options.device)
             self._memory = self._remembered()
@@ -143,7 +147,7 @@ class Replay:
             self._passes()
             self._finish()
         except KeyboardInterrupt:
-            # The process ends now; closing a connection may take as long as a network is slow.
+            # The process is about to exit, and closing connections could block on a slow network.
             self.progress.clear()
             raise
         except BaseException:
@@ -154,58 +158,57 @@ class Replay:
 
     def _close(self) -> None:
         self.progress.clear()
-        for lane in self._lanes.all():
-            self._lanes.close(lane)
-
-    # -- 1. what was sent before -------------------------------------------------------------------------------
+        for sender in self._lanes.all():
+            self._lanes.close(sender)
 
     def _remembered(self) -> Memory:
         options = self._options
         properties = self._home.spool.properties(PREFIX)
-        memory = Memory(options.directory, options.prefix, options.device, properties)
+        state = Memory(options.directory, options.prefix, options.device, properties)
         if options.device_column:
-            memory.read_others()
-        return memory
+            state.read_others()
+        return state
 
     def _choose(self, match: Match | None) -> None:
-        """Choose the columns; a file that is known keeps those that it had, whatever has been added to it since."""
-        wanted = self._options.columns if match is None else match.remembered.columns
-        plan = self._file.plan(self._options.reading(wanted), self._options.format)
+        """Select the columns to send. A file that was replayed before keeps its columns, whatever was added since."""
+        requested = self._options.columns if match is None else match.remembered.columns
+        plan = self._file.plan(self._options.reading(requested), self._options.format)
         self._columns = tuple(column.name for column in plan.columns)
         self.progress.size = plan.row_count
         text = f"readings: {listed(self._columns)}"
-        taken = {*plan.time.indexes, plan.device_index, *(column.index for column in plan.columns)}
-        left_out = [name or "(no name)" for at, name in enumerate(plan.header) if at not in taken]
+        used_indexes = {*plan.time.indexes, plan.device_index, *(column.index for column in plan.columns)}
+        left_out = [name or "(no name)" for index, name in enumerate(plan.header) if index not in used_indexes]
         if left_out:
-            text += f"; left out (no numbers, or not chosen): {listed(left_out)}"
+            text += f"; left out (not numeric, or not selected): {listed(left_out)}"
         self.progress.say(text)
         for note in plan.notes:
             self.progress.say(f"note: {note}")
 
-    def _join(self, lane: Lane) -> None:
-        """Give a lane its position in the file."""
-        position = self._memory.position(lane.device, self._columns)
-        lane.position, lane.sent = position, self._file.line_of(position.sent)
-        lane.gathering = Gathering(self._columns)
-        self.result.found_sent |= lane.sent > 0
-        self.result.batches_waited += lane.spool.batches
+    def _join(self, sender: Lane) -> None:
+        """Give a device's sender its position in the file and an empty batcher."""
+        position = self._memory.position(sender.device, self._columns)
+        sender.position = position
+        sender.sent = self._file.line_of(position.sent)
+        sender.gathering = Gathering(self._columns)
+        self.result.found_sent |= sender.sent > 0
+        self.result.batches_waited += sender.spool.batches
 
     def _tell_of_a_grown_line(self) -> None:
-        """What was sent as the end of the file was half a line: its row may have been cut."""
+        """Add a dead letter if the last line of an earlier run has since grown, because its row may have been
+        truncated.
+        """
         position = self._home.position
         if position is not None and self._file.goes_on(position.sent):
             reason = "the line goes on behind what was sent as its end before"
             self._add_letter(Rejected(self._home.sent, "", reason))
 
-    # -- 2. again ----------------------------------------------------------------------------------------------
-
     def _again(self, match: Match | None) -> None:
-        """Begin the next round, when the last one is finished; otherwise that one goes on."""
+        """Start the next round if the last one has finished. Otherwise the last one is resumed."""
         position = self._home.position
         if match is None or position is None:
             return
         if not position.finished:
-            self.progress.say("--again: the last replay of this file had not come to its end; it goes on first")
+            self.progress.say("--again: the last replay of this file did not finish; resuming it first")
             return
         self._memory.round += 1
         self._home.spool.write_properties(position.begin_round(self._clock.time_us()))
@@ -213,120 +216,121 @@ class Replay:
         self.result.found_sent = False
         crash_point("replay.again")
 
-    # -- 3. read and send --------------------------------------------------------------------------------------
-
     def _passes(self) -> None:
         done: set[str] = set()
         while True:
-            later = self._one_pass(done)
-            for lane in self._lanes.all():
-                self._flush(lane)
-            self._lanes.wait_until(lambda: all(lane.drained for lane in self._lanes.all()), self._tick)
-            if not later:
+            has_more_devices = self._one_pass(done)
+            for sender in self._lanes.all():
+                self._flush(sender)
+            self._lanes.wait_until(lambda: all(sender.drained for sender in self._lanes.all()), self._tick)
+            if not has_more_devices:
                 return
-            for lane in self._lanes.all():
-                done.add(lane.device)
-                self._lanes.close(lane)
-            self.progress.say(f"{len(done)} devices done; the others come with the next pass over the file")
+            for sender in self._lanes.all():
+                done.add(sender.device)
+                self._lanes.close(sender)
+            self.progress.say(f"{len(done)} devices done; the others follow in the next pass over the file")
 
     def _one_pass(self, done: set[str]) -> bool:
-        """Read the file once; whether it has devices that are neither done nor had a lane."""
-        first = not done
-        later: set[str] = set()
+        """Read the file once, skipping the devices in `done`. Return True if some devices need another pass."""
+        is_first_pass = not done
+        deferred: set[str] = set()
         self._handled = 0
-        for part in self._file.parts(1 if self._pace.limited else max(1, READINGS_FULL // len(self._columns))):
-            if first:
-                self._put_aside(part)
-            for row in part.rows:
-                lane = self._lanes.find(row.device) if row.device else self._home
-                if lane is None and row.device not in done and row.device not in later:
-                    lane = self._new_lane(row.device, done, later)
-                if lane is not None and not lane.seen:
-                    lane.seen = True
+        for block in self._file.parts(1 if self._pace.limited else max(1, READINGS_FULL // len(self._columns))):
+            if is_first_pass:
+                self._put_aside(block)
+            for row in block.rows:
+                sender = self._lanes.find(row.device) if row.device else self._home
+                if sender is None and row.device not in done and row.device not in deferred:
+                    sender = self._new_lane(row.device, done, deferred)
+                if sender is not None and not sender.seen:
+                    sender.seen = True
                     self.result.devices += 1
-                if lane is None or row.line <= lane.sent:
+                if sender is None or row.line <= sender.sent:
                     continue
                 self._pace_to(row.ts_us)
-                assert lane.gathering is not None, "it was joined"
-                self.result.readings += lane.gathering.add(row.ts_us, row.values)
+                assert sender.gathering is not None, "the position was restored"
+                self.result.readings += sender.gathering.add(row.ts_us, row.values)
                 self.result.rows += 1
-            self._handled = part.line
-            self.progress.end = part.row
-            for lane in self._lanes.all():
-                if lane.gathering is not None and lane.gathering.full:
-                    self._flush(lane)
+            self._handled = block.line
+            self.progress.end = block.row
+            for sender in self._lanes.all():
+                if sender.gathering is not None and sender.gathering.full:
+                    self._flush(sender)
             self._lanes.check()
             self._tick()
-        return bool(later)
+        return bool(deferred)
 
-    def _new_lane(self, device: str, done: set[str], later: set[str]) -> Lane | None:
+    def _new_lane(self, device: str, done: set[str], deferred: set[str]) -> Lane | None:
         if len(self._lanes.all()) < LANES_MAX:
-            lane = self._lanes.open(device)
-            if not self._memory.unchanged(device, lane.spool.properties(PREFIX)):
+            sender = self._lanes.open(device)
+            if not self._memory.unchanged(device, sender.spool.properties(PREFIX)):
                 raise StopError(
-                    f"another replay was just at work on device {device}; start this one again when it has ended"
+                    f"another replay has just used device {device}; run this one again when it has finished"
                 )
-            self._join(lane)
-            if not lane.spool.drained:
-                lane.start()
-            return lane
+            self._join(sender)
+            if not sender.spool.drained:
+                sender.start()
+            return sender
         if self._pace.limited:
             raise StopError(
                 f"more than {LANES_MAX} devices in {self._options.file}, which --speed {self._options.speed:g} would "
-                "have to send side by side; use --speed max, or split the file"
+                "have to send concurrently; use --speed max, or split the file"
             )
-        if len(done) + len(later) >= DEVICES_MAX:
+        if len(done) + len(deferred) >= DEVICES_MAX:
             raise StopError(
                 f"more than {DEVICES_MAX} devices in {self._options.file}; is --device-column "
                 f"{self._options.device_column} the right column? Split the file if it is"
             )
-        later.add(device)
+        deferred.add(device)
         return None
 
-    def _put_aside(self, part: Part) -> None:
-        """Make dead letters of what is no row."""
-        for bad in part.bad:
-            if bad.row > self._home.sent:
-                self._add_letter(bad)
+    def _put_aside(self, block: Part) -> None:
+        """Add a dead letter for each rejected row that an earlier run has not sent."""
+        for rejected in block.bad:
+            if rejected.row > self._home.sent:
+                self._add_letter(rejected)
 
-    def _add_letter(self, bad: Rejected) -> None:
-        place = f"{self._place}:{bad.row}"
-        self.progress.put_aside(place, bad.reason)
-        assert self._home.gathering is not None, "it was joined"
-        self._home.gathering.put_aside(self._clock.time_us(), shown(bad.text), bad.reason, place)
+    def _add_letter(self, rejected: Rejected) -> None:
+        location = f"{self._place}:{rejected.row}"
+        self.progress.put_aside(location, rejected.reason)
+        assert self._home.gathering is not None, "the position was restored"
+        self._home.gathering.put_aside(self._clock.time_us(), shown(rejected.text), rejected.reason, location)
         self.result.dead_letters += 1
 
-    def _flush(self, lane: Lane) -> None:
-        """Hand over what was gathered, with the position behind the last row that was dealt with."""
-        gathering, position = lane.gathering, lane.position
-        if not gathering or position is None:
+    def _flush(self, sender: Lane) -> None:
+        """Submit the collected rows together with the position after the last processed row."""
+        batcher = sender.gathering
+        position = sender.position
+        if not batcher or position is None:
             return
         sent, digest = self._file.position_of(self._handled)
-        self._wait(lambda: not lane.under_way)
-        lane.submit(gathering.take(), position.properties(sent, digest, self._clock.time_us()))
+        self._wait(lambda: not sender.under_way)
+        sender.submit(batcher.take(), position.properties(sent, digest, self._clock.time_us()))
 
     def _pace_to(self, ts_us: int) -> None:
-        """With --speed, wait until a row of this time is due; what was gathered before it goes meanwhile."""
+        """With --speed, wait until a row with this timestamp is due. Rows collected so far are sent meanwhile."""
         if not self._pace.limited:
             return
         due_s = self._pace.due_s(ts_us)
         if due_s - self._clock.monotonic_s() > _FLUSH_S or self._pace.flush_due(_FLUSH_S):
-            for lane in self._lanes.all():
-                self._flush(lane)
+            for sender in self._lanes.all():
+                self._flush(sender)
         self._wait(lambda: self._clock.monotonic_s() >= due_s)
 
     def _finish(self) -> None:
-        """Remember that the round is finished. Only `--again` asks for it, so where it cannot be written the worst is
-        that the next `--again` finds nothing to do."""
-        position, end = self._home.position, self._file.position_of(self._handled)
-        for lane in self._lanes.all():
-            self._lanes.close(lane)
+        """Record that the round has finished.
+
+        Only `--again` reads this flag. If it cannot be written, the worst outcome is that the next `--again` sends
+        nothing.
+        """
+        position = self._home.position
+        end = self._file.position_of(self._handled)
+        for sender in self._lanes.all():
+            self._lanes.close(sender)
         crash_point("replay.finished")
         if position is not None:
             with contextlib.suppress(EdgewaterError):
                 self._lanes.write(self._options.device, position.finish(end, self._clock.time_us()))
-
-    # -- 4. wait -----------------------------------------------------------------------------------------------
 
     def _wait(self, condition: Callable[[], bool]) -> None:
         if not condition():

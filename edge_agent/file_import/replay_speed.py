@@ -1,8 +1,7 @@
-"""The pace of `--speed N`: a row is due so long after the first one as their times are apart, divided by N.
+"""Throttle a replay to `--speed N` times the speed at which it was recorded.
 
-Rows go in the order of the file: one whose time is before its predecessor's is due at once.
-
-**Delivery**: pure, apart from the clock. After a restart the pace begins anew with the first row that is left.
+A row is due after its time difference from the first row, divided by N. Rows are sent in file order, so a row that is
+older than its predecessor is due immediately. After a restart, timing starts again from the first remaining row.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ __all__ = ["Pace"]
 
 
 class Pace:
-    """`speed` infinite: no limit."""
+    """Computes when rows are due. An infinite `speed` means no throttling."""
 
     def __init__(self, speed: float, clock: Clock) -> None:
         self.limited = math.isfinite(speed)
@@ -25,13 +24,13 @@ class Pace:
         self._flushed_at_s = clock.monotonic_s()
 
     def due_s(self, ts_us: int) -> float:
-        """When, by the monotonic clock, a row of this time is due."""
+        """Return the monotonic time at which a row with this timestamp is due."""
         if self._first is None:
             self._first = (ts_us, self._clock.monotonic_s())
         return self._first[1] + (ts_us - self._first[0]) / 1e6 / self._speed
 
     def flush_due(self, interval_s: float) -> bool:
-        """Whether the last time that this was true is `interval_s` ago."""
+        """Return True if at least `interval_s` has passed since this method last returned True."""
         now_s = self._clock.monotonic_s()
         if now_s - self._flushed_at_s < interval_s:
             return False

@@ -1,7 +1,7 @@
-"""What the spools of a run remember of its file, and each device's position in it.
+"""Load the replay positions stored in the spools, and find each device's position in the current file.
 
-**Delivery**: read when nothing can write it: the spool of `--device` is locked from the beginning on, and another
-device's is compared when it is locked (`Memory.unchanged`).
+Guarantees: stale positions are never used. The spool of `--device` is locked before it is read. Other devices' spools
+are read unlocked and compared again once they are locked (`ReplayState.is_unchanged`).
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ __all__ = ["Memory"]
 
 
 class Memory:
-    """The file's traces; `round` is the round that the spool of `--device` says it is."""
+    """The stored positions of all devices. `round` is the current round according to the spool of `--device`."""
 
     def __init__(self, directory: Path, prefix: str, device: str, properties: Mapping[str, str]) -> None:
-        """`properties`: those of the spool of `--device`."""
+        """`properties` are the properties of the spool of `device`, which is the device given by `--device`."""
         self._directory = directory
         self._prefix = prefix
         self._home = device
@@ -31,37 +31,39 @@ class Memory:
         self.round = 1
 
     def _decoded(self, device: str, properties: Mapping[str, str]) -> dict[str, Remembered]:
-        found = {name: value for name, value in properties.items() if name.startswith(PREFIX)}
-        return decoded(found, self._directory / device)
+        replay_properties = {name: value for name, value in properties.items() if name.startswith(PREFIX)}
+        return decoded(replay_properties, self._directory / device)
 
     def read_others(self) -> None:
-        """Read what the spools of all other devices remember."""
+        """Load the positions from the spools of all other devices."""
         for folder in spool_folders(self._directory):
             if folder not in (self._directory, self._directory / self._home):
                 self._known[folder.name] = self._decoded(folder.name, read_properties(folder, PREFIX))
 
     def find(self, file: ReplayFile) -> Match | None:
-        """Find the file; the match that reaches farthest."""
-        wanted = offsets(each for known in self._known.values() for each in self._of_options(known).values())
-        self._digests = file.digests(wanted)
-        at_home = self._match(self._home)
-        if at_home is not None:
-            self.round = at_home.remembered.round
+        """Look up the file in all loaded spools and return the longest match, if any. Also set `round`."""
+        needed_offsets = offsets(
+            record for records in self._known.values() for record in self._of_options(records).values()
+        )
+        self._digests = file.digests(needed_offsets)
+        default_match = self._match(self._home)
+        if default_match is not None:
+            self.round = default_match.remembered.round
         matches = [match for match in map(self._match, self._known) if match is not None]
         return max(matches, key=lambda match: match.end[0], default=None)
 
-    def _of_options(self, known: Mapping[str, Remembered]) -> dict[str, Remembered]:
-        return {name: each for name, each in known.items() if name.startswith(self._prefix)}
+    def _of_options(self, records: Mapping[str, Remembered]) -> dict[str, Remembered]:
+        return {name: record for name, record in records.items() if name.startswith(self._prefix)}
 
     def _match(self, device: str) -> Match | None:
         return longest(self._of_options(self._known.get(device, {})), self._digests)
 
     def unchanged(self, device: str, properties: Mapping[str, str]) -> bool:
-        """Whether a device's spool, now that it is locked, remembers what it did when it was read."""
+        """Return True if a device's spool, now locked, holds the same positions as when it was first read."""
         return self._decoded(device, properties) == self._known.get(device, {})
 
     def position(self, device: str, columns: tuple[str, ...]) -> Position:
-        """A device's position in the file."""
+        """Return a device's position in the file."""
         return Position(
             self._prefix,
             self._known.get(device, {}),

@@ -1,1 +1,1 @@
-"""The agent on a device: put there, changed for another version, looked at, taken away."""
+"""Install, upgrade, diagnose and uninstall the agent on a device."""

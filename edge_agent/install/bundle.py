@@ -1,10 +1,12 @@
-"""`edgewater agent bundle`: one file that installs the agent on devices without a network, made where there is one.
+"""Build a bundle (`edgewater agent bundle`): one file that installs the agent on devices without network access.
 
-The file is a zip that Python runs (PEP 441): wheels for one kind of machine and some versions of Python, their
-checksums, and `open_bundle.py`. For machines like this one the libraries are those that run here, for others pip
-chooses them, from the index that it is set up for.
+The bundle is an executable zip archive (PEP 441). It holds the wheels for one platform and several Python versions,
+their checksums, and `open_bundle.py`. For this machine's platform and Python version, the wheels are built from the
+installed packages. For others, pip downloads them from its configured index.
 
-**Delivery**: the file gets its name when it is whole. **Bounds**: wheels only: nothing is compiled on the device.
+Guarantees: the bundle is renamed into place only when it is complete.
+
+Limits: only wheels are supported, because nothing is built on the device.
 """
 
 from __future__ import annotations
@@ -30,9 +32,9 @@ PLATFORMS = {
     "armv7": ("armv7l", ("linux_armv7l", "manylinux2014_armv7l", "manylinux_2_31_armv7l")),
     "x86_64": ("x86_64", ("manylinux2014_x86_64", "manylinux_2_28_x86_64", "linux_x86_64")),
 }
-"""What people say -> (what the machine says of itself, the tags of its wheels)."""
+"""Maps each `--platform` value to the machine name that `uname` reports and to its wheel tags."""
 PYTHONS = ("3.11", "3.13")
-"""Those of Debian 12 and 13, and of Raspberry Pi OS made from them."""
+"""The Python versions of Debian 12 and 13, and of the Raspberry Pi OS releases based on them."""
 _PIP_TIMEOUT_S = 600.0
 
 
@@ -53,50 +55,53 @@ def _download(wheel: Path, tags: tuple[str, ...], python: str, folder: Path, pla
         str(folder),
         str(wheel),
     ]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=_PIP_TIMEOUT_S, check=False)
-    if done.returncode != 0:
-        said = done.stderr.strip()[-600:]
-        hint = "look at what pip says"
-        if "No module named pip" in said:
+    result = subprocess.run(command, capture_output=True, text=True, timeout=_PIP_TIMEOUT_S, check=False)
+    if result.returncode != 0:
+        stderr = result.stderr.strip()[-600:]
+        hint = "see pip's output above"
+        if "No module named pip" in stderr:
             hint = "install pip here"
-        elif "No matching distribution" in said:
-            hint = "pip's index has no such wheel; name one that has, as PIP_EXTRA_INDEX_URL or PIP_FIND_LINKS"
+        elif "No matching distribution" in stderr:
+            hint = "pip's index has no such wheel; add an index that has it with PIP_EXTRA_INDEX_URL or PIP_FIND_LINKS"
             if platform == "armv7":
                 hint += " (piwheels.org builds them for 32-bit Raspberry Pi OS)"
-        raise StopError(f"no bundle for {platform} with Python {python}: {said}\n{hint}")
+        raise StopError(f"no bundle for {platform} with Python {python}: {stderr}\n{hint}")
 
 
 def make_bundle(program: Program, platform: str, pythons: tuple[str, ...], out: Path) -> Path:
-    """Write the bundle to `out` (a folder: with a name that says what it is). StopError: a wheel is missing."""
+    """Write the bundle to `out` and return its path. Raise StopError if a wheel is unavailable.
+
+    If `out` is a folder, the file is named after the version and platform.
+    """
     machine, tags = PLATFORMS[platform]
     for python in pythons:
         if not python.replace(".", "", 1).isdecimal() or "." not in python:
-            raise SettingsError(f"--python {python} is no version; write 3.11, or several separated by commas")
+            raise SettingsError(f"--python {python} is not a version; write 3.11, or several separated by commas")
     if out.is_dir():
         out /= f"edgewater-{program.version}-{platform}.pyz"
-    with tempfile.TemporaryDirectory(prefix="edgewater-bundle-") as name:
-        own = write_wheel(program, "edgewater", Path(name))
+    with tempfile.TemporaryDirectory(prefix="edgewater-bundle-") as temporary_folder:
+        edgewater_wheel = write_wheel(program, "edgewater", Path(temporary_folder))
         contents: dict[str, dict[str, str]] = {}
         wheels: dict[str, bytes] = {}
         for python in pythons:
-            folder = Path(name) / python
+            folder = Path(temporary_folder) / python
             folder.mkdir()
             if (machine, python) == (open_bundle.machine(), THIS_PYTHON):
-                for part in PARTS:
-                    write_wheel(program, part, folder)
+                for distribution in PARTS:
+                    write_wheel(program, distribution, folder)
             else:
-                _download(own, tags, python, folder, platform)
-            found = {path.name: path.read_bytes() for path in sorted(folder.glob("*.whl"))}
-            contents[python] = {wheel: hashlib.sha256(data).hexdigest() for wheel, data in found.items()}
-            # By content: another Python may have another wheel of the same name.
-            wheels |= {contents[python][wheel]: data for wheel, data in found.items()}
+                _download(edgewater_wheel, tags, python, folder, platform)
+            wheel_data = {path.name: path.read_bytes() for path in sorted(folder.glob("*.whl"))}
+            contents[python] = {wheel: hashlib.sha256(data).hexdigest() for wheel, data in wheel_data.items()}
+            # Wheels are keyed by digest, because two Python versions may have different wheels with the same name.
+            wheels |= {contents[python][wheel]: data for wheel, data in wheel_data.items()}
     temporary = out.with_name(f".{out.name}.new")
     with temporary.open("wb") as file:
         file.write(b"#!/usr/bin/env python3\n")
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as bundle:
             bundle.writestr("__main__.py", Path(open_bundle.__file__).read_text("utf-8"))
-            about = {"version": program.version, "machine": machine, "pythons": contents}
-            bundle.writestr(open_bundle.CONTENTS, json.dumps(about, indent=1))
+            manifest = {"version": program.version, "machine": machine, "pythons": contents}
+            bundle.writestr(open_bundle.CONTENTS, json.dumps(manifest, indent=1))
             for digest, data in wheels.items():
                 bundle.writestr(zipfile.ZipInfo(f"wheels/{digest}"), data)
         file.flush()

@@ -1,6 +1,7 @@
-"""`edgewater agent doctor`, the deciding half: from evidence to lines that say what is wrong and what fixes it.
+"""Turn the evidence that `doctor_probes.py` collects into the findings of `edgewater agent doctor`.
 
-**Bounds**: one line for each subject, and for each broker.
+Each finding says what is wrong and how to fix it. There is one per subject, and one per connection stage of each
+broker.
 """
 
 from __future__ import annotations
@@ -9,11 +10,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from edgewater.text.doctor_findings import Finding
+from edgewater.text.plurals import count_of
 
 __all__ = ["BrokerEvidence", "Evidence", "judge"]
 
 CLOCK_OFF_S = 5.0
-"""More than that, and rows stand visibly at the wrong time."""
+"""With more skew than this, rows have visibly wrong timestamps."""
 CLOCK_WRONG_S = 3600.0
 EXPIRES_SOON_DAYS = 14.0
 SPOOL_FULL = 0.8
@@ -23,8 +25,11 @@ DISK_LOW_BYTES = 512 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerEvidence:
-    """What became of the steps to one broker; each is empty when it worked, and those behind a failed one were not
-    tried (None). `tls_days` is how long the broker's certificate is still valid."""
+    """The result of each stage of connecting to one broker.
+
+    `resolving`, `connecting`, `handshake` and `session` hold an error message, "" on success, or None if the stage was
+    not attempted. `tls_days` is the remaining validity of the broker's certificate.
+    """
 
     name: str
     host: str
@@ -39,12 +44,12 @@ class BrokerEvidence:
     tls_days: float | None = None
     session: str | None = None
     answered: bool | None = None
-    """Whether a bridge answered a hello; None: not asked, since the agent runs."""
+    """Whether a bridge answered a hello message. None means that none was sent, for example because the agent runs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
-    """What was found on this device."""
+    """The facts collected on this device."""
 
     device: str
     systemctl: str
@@ -53,7 +58,7 @@ class Evidence:
     spool: str
     time_s: float
     program_time_s: float
-    """When the program was put here: the clock cannot be before that."""
+    """When the program was installed. A correct clock cannot be earlier than this."""
     bridge_time_s: float | None = None
     synchronized: bool | None = None
     disk_free_bytes: int = 0
@@ -62,14 +67,14 @@ class Evidence:
     identity_days: float | None = None
     identity_problem: str = ""
     rights: tuple[str, ...] = ()
-    """`path: what is wrong`."""
+    """Permission problems, each in the form `path: problem`."""
     owner: str = ""
     brokers: tuple[BrokerEvidence, ...] = ()
     running: bool = False
     running_answered: bool = False
     running_problem: str = ""
     service_state: str = ""
-    """Of systemd; empty where it does not run."""
+    """The unit's systemd state, or "" if systemd is not running."""
     restarts: int = 0
     trial: str = ""
     spool_problem: str = ""
@@ -81,152 +86,157 @@ class Evidence:
     skipped: tuple[str, ...] = field(default=())
 
 
-def judge(found: Evidence) -> Iterator[Finding]:
-    """All lines, in the order in which the causes lie: what is first wrong is to be fixed first."""
-    yield _clock(found)
-    yield _disk(found)
-    yield _rights(found)
-    for broker in found.brokers:
-        yield from _broker(found, broker)
-    if found.identity:
-        yield _identity(found)
-    yield _agent(found)
-    yield _bridge(found)
-    yield _spool(found)
+def judge(evidence: Evidence) -> Iterator[Finding]:
+    """Yield all findings, with causes before their effects, so that the first failure is the one to fix first."""
+    yield _clock(evidence)
+    yield _disk(evidence)
+    yield _rights(evidence)
+    for broker in evidence.brokers:
+        yield from _broker(evidence, broker)
+    if evidence.identity:
+        yield _identity(evidence)
+    yield _agent(evidence)
+    yield _bridge(evidence)
+    yield _spool(evidence)
 
 
-def _clock(found: Evidence) -> Finding:
+def _clock(evidence: Evidence) -> Finding:
     fix = "sudo timedatectl set-ntp true"
-    if found.bridge_time_s is not None:
-        off_s = found.time_s - found.bridge_time_s
-        text = f"{abs(off_s):.1f} s {'ahead of' if off_s > 0 else 'behind'} the bridge's"
-        if abs(off_s) <= CLOCK_OFF_S:
+    if evidence.bridge_time_s is not None:
+        skew_s = evidence.time_s - evidence.bridge_time_s
+        text = f"{abs(skew_s):.1f} s {'ahead of' if skew_s > 0 else 'behind'} the bridge's"
+        if abs(skew_s) <= CLOCK_OFF_S:
             return Finding("clock", "ok", text)
-        return Finding("clock", "fail" if abs(off_s) >= CLOCK_WRONG_S else "warn", text, fix)
-    if found.time_s < found.program_time_s:
-        behind_h = (found.program_time_s - found.time_s) / 3600
+        return Finding("clock", "fail" if abs(skew_s) >= CLOCK_WRONG_S else "warn", text, fix)
+    if evidence.time_s < evidence.program_time_s:
+        behind_h = (evidence.program_time_s - evidence.time_s) / 3600
         return Finding("clock", "fail", f"{behind_h:.1f} h before the program was installed", fix)
-    if found.synchronized is False:
+    if evidence.synchronized is False:
         return Finding("clock", "warn", "not synchronized with a time server", fix)
-    return Finding("clock", "ok", "synchronized" if found.synchronized else "plausible; no bridge to compare it with")
+    return Finding(
+        "clock", "ok", "synchronized" if evidence.synchronized else "plausible; no bridge to compare it with"
+    )
 
 
-def _disk(found: Evidence) -> Finding:
-    free = f"{found.disk_free_bytes / 1e6:,.0f} MB free where the spool {found.spool} lies"
-    if found.disk_problem:
-        return Finding("disk", "fail", found.disk_problem, f"dmesg | tail; mount | grep ' {found.spool}\\| / '")
-    if found.disk_free_bytes < DISK_LEFT_BYTES:
+def _disk(evidence: Evidence) -> Finding:
+    free = f"{evidence.disk_free_bytes / 1e6:,.0f} MB free on the disk of the spool {evidence.spool}"
+    if evidence.disk_problem:
+        return Finding("disk", "fail", evidence.disk_problem, f"dmesg | tail; mount | grep ' {evidence.spool}\\| / '")
+    if evidence.disk_free_bytes < DISK_LEFT_BYTES:
         return Finding("disk", "fail", free, "sudo journalctl --vacuum-size=50M; sudo apt-get clean")
-    if found.disk_free_bytes < max(DISK_LOW_BYTES, found.spool_bytes_max - found.spool_bytes):
-        room = f"{(found.spool_bytes_max - found.spool_bytes) / 1e6:,.0f} MB"
+    if evidence.disk_free_bytes < max(DISK_LOW_BYTES, evidence.spool_bytes_max - evidence.spool_bytes):
+        spool_headroom = f"{(evidence.spool_bytes_max - evidence.spool_bytes) / 1e6:,.0f} MB"
         return Finding(
             "disk",
             "warn",
-            f"{free}; the spool may grow by {room}",
-            f"sudoedit {found.settings}   # a lower spool_bytes_max",
+            f"{free}; the spool may grow by {spool_headroom}",
+            f"sudoedit {evidence.settings}   # a lower spool_bytes_max",
         )
     return Finding("disk", "ok", free)
 
 
-def _rights(found: Evidence) -> Finding:
-    if not found.rights:
-        return Finding("rights", "ok", f"folders and files are {found.owner}'s alone")
+def _rights(evidence: Evidence) -> Finding:
+    if not evidence.rights:
+        return Finding("rights", "ok", f"folders and files belong to {evidence.owner}")
     return Finding(
-        "rights", "fail", "; ".join(found.rights), "edgewater agent install   # again, with the same options"
+        "rights", "fail", "; ".join(evidence.rights), "edgewater agent install   # again, with the same options"
     )
 
 
-def _broker(found: Evidence, broker: BrokerEvidence) -> Iterator[Finding]:
+def _broker(evidence: Evidence, broker: BrokerEvidence) -> Iterator[Finding]:
     if broker.resolving:
-        fix = f"getent hosts {broker.host}; cat /etc/resolv.conf   # or write an address into {found.settings}"
+        fix = f"getent hosts {broker.host}; cat /etc/resolv.conf   # or write an address into {evidence.settings}"
         yield Finding("name", "fail", f"{broker.host}: {broker.resolving}", fix)
         return
     yield Finding("name", "ok", f"{broker.host} is {', '.join(broker.addresses[:4])}")
     if broker.connecting:
-        fix = f"ping -c 3 {broker.host}; ip route   # then: does the broker run, does a firewall let port {broker.port}"
+        fix = f"ping -c 3 {broker.host}; ip route   # then check the broker and firewalls for port {broker.port}"
         yield Finding("network", "fail", f"{broker.host}:{broker.port}: {broker.connecting}", fix)
         return
     yield Finding("network", "ok", f"{broker.host}:{broker.port} answers in {broker.connect_ms:.0f} ms")
     if broker.tls:
         yield _tls(broker)
     if broker.session:
-        fix = f"sudoedit {found.settings}   # the setting mqtt, or the broker's list of users and rights"
+        fix = f"sudoedit {evidence.settings}   # the setting mqtt, or the broker's users and ACL"
         yield Finding("broker", "fail", f"{broker.name}: {broker.session}", fix)
     elif broker.session is not None:
-        yield Finding("broker", "ok", f"{broker.name} takes this device and its subscription")
+        yield Finding("broker", "ok", f"{broker.name} accepts this device and its subscription")
 
 
 def _tls(broker: BrokerEvidence) -> Finding:
-    see = f"openssl s_client -connect {broker.host}:{broker.port} -servername {broker.host} </dev/null"
+    command = f"openssl s_client -connect {broker.host}:{broker.port} -servername {broker.host} </dev/null"
     if broker.handshake:
-        return Finding("TLS", "fail", f"{broker.name}: {broker.handshake}", see)
+        return Finding("TLS", "fail", f"{broker.name}: {broker.handshake}", command)
     text = f"{broker.tls_version}, the broker's certificate is trusted"
     if broker.tls_days is not None:
-        text += f" for {broker.tls_days:.0f} days more"
+        text += f" for another {count_of(round(broker.tls_days), 'day')}"
         if broker.tls_days < EXPIRES_SOON_DAYS:
-            return Finding("TLS", "warn", text, f"{see}   # renew it at the broker")
+            return Finding("TLS", "warn", text, f"{command}   # renew it at the broker")
     return Finding("TLS", "ok", text)
 
 
-def _identity(found: Evidence) -> Finding:
-    fix = f"sudo edgewater agent enroll TOKEN --identity {found.identity}   # TOKEN: edgewater enroll {found.device}"
-    if found.identity_problem:
-        return Finding("identity", "fail", found.identity_problem, fix)
-    days = found.identity_days
-    text = f"{found.identity}, valid for {days:.0f} days more" if days is not None else found.identity
+def _identity(evidence: Evidence) -> Finding:
+    fix = (
+        f"sudo edgewater agent enroll TOKEN --identity {evidence.identity}   "
+        f"# TOKEN: edgewater enroll {evidence.device}"
+    )
+    if evidence.identity_problem:
+        return Finding("identity", "fail", evidence.identity_problem, fix)
+    days = evidence.identity_days
+    text = f"{evidence.identity}, valid for {count_of(round(days), 'day')}" if days is not None else evidence.identity
     if days is not None and days < EXPIRES_SOON_DAYS:
         return Finding("identity", "fail" if days < 0 else "warn", text, fix)
     return Finding("identity", "ok", text)
 
 
-def _agent(found: Evidence) -> Finding:
-    journal = f"{found.systemctl.replace('systemctl', 'journalctl')} -u {found.unit} -n 50"
-    trial = f"; {found.trial}" if found.trial else ""
-    if not found.running:
-        state = found.service_state or "no process has the spool open"
-        start = f"{found.systemctl} restart {found.unit}; {journal}"
-        return Finding("agent", "fail", f"it does not run ({state}){trial}", start)
-    if found.running_problem:
-        return Finding("agent", "warn", f"it runs, and says: {found.running_problem}{trial}", journal)
-    again = f", started again {found.restarts} times" if found.restarts else ""
-    return Finding("agent", "ok", f"it runs{again}{trial}")
+def _agent(evidence: Evidence) -> Finding:
+    journal = f"{evidence.systemctl.replace('systemctl', 'journalctl')} -u {evidence.unit} -n 50"
+    trial = f"; {evidence.trial}" if evidence.trial else ""
+    if not evidence.running:
+        state = evidence.service_state or "no process has the spool open"
+        start = f"{evidence.systemctl} restart {evidence.unit}; {journal}"
+        return Finding("agent", "fail", f"not running ({state}){trial}", start)
+    if evidence.running_problem:
+        return Finding("agent", "warn", f"running, but reports: {evidence.running_problem}{trial}", journal)
+    restarts = f", restarted {count_of(evidence.restarts, 'time')}" if evidence.restarts else ""
+    return Finding("agent", "ok", f"running{restarts}{trial}")
 
 
-def _bridge(found: Evidence) -> Finding:
-    fix = "edgewater status   # where the bridge runs: is it there, and connected to the same broker"
-    if found.running_answered:
-        return Finding("bridge", "ok", "the running agent has its acknowledgements")
-    answers = [broker.answered for broker in found.brokers if broker.answered is not None]
+def _bridge(evidence: Evidence) -> Finding:
+    fix = "edgewater status   # on the bridge's machine: check that it runs and uses the same broker"
+    if evidence.running_answered:
+        return Finding("bridge", "ok", "the running agent receives acknowledgements")
+    answers = [broker.answered for broker in evidence.brokers if broker.answered is not None]
     if any(answers):
         return Finding("bridge", "ok", "it answers with acknowledgements")
-    if answers or found.running:
+    if answers or evidence.running:
         return Finding(
             "bridge",
             "fail",
-            "the broker is there, but no bridge answers"
+            "the broker is reachable, but no bridge answers"
             if answers
-            else "the running agent has no answer of a bridge yet",
+            else "the running agent has had no response from a bridge yet",
             fix,
         )
-    return Finding("bridge", "warn", "not asked: no broker was reached", "fix the lines above first")
+    return Finding("bridge", "warn", "not checked: no broker was reached", "fix the lines above first")
 
 
-def _spool(found: Evidence) -> Finding:
-    show = f"edgewater agent spool --dir {found.spool}"
-    if found.spool_problem:
-        return Finding("spool", "fail", found.spool_problem, show)
-    waits = f"{found.waiting_batches:,} batches with {found.waiting_rows:,} rows wait"
-    if found.waiting_batches and found.oldest_s is not None:
-        waits += f", the oldest for {max(0.0, found.oldest_s):,.0f} s"
-    share = found.spool_bytes / found.spool_bytes_max
-    waits += f"; {share:.0%} full"
-    if found.skipped:
-        return Finding("spool", "warn", f"{waits}; lost: {'; '.join(found.skipped)}", show)
+def _spool(evidence: Evidence) -> Finding:
+    command = f"edgewater agent spool --dir {evidence.spool}"
+    if evidence.spool_problem:
+        return Finding("spool", "fail", evidence.spool_problem, command)
+    backlog = f"{evidence.waiting_batches:,} batches with {evidence.waiting_rows:,} rows wait"
+    if evidence.waiting_batches and evidence.oldest_s is not None:
+        backlog += f", the oldest for {max(0.0, evidence.oldest_s):,.0f} s"
+    share = evidence.spool_bytes / evidence.spool_bytes_max
+    backlog += f"; {share:.0%} full"
+    if evidence.skipped:
+        return Finding("spool", "warn", f"{backlog}; lost: {'; '.join(evidence.skipped)}", command)
     if share >= SPOOL_FULL:
         return Finding(
             "spool",
             "fail" if share >= 1 else "warn",
-            waits,
-            f"sudoedit {found.settings}   # a higher spool_bytes_max, once the lines above are ok",
+            backlog,
+            f"sudoedit {evidence.settings}   # a higher spool_bytes_max, once the lines above are ok",
         )
-    return Finding("spool", "ok", waits)
+    return Finding("spool", "ok", backlog)

@@ -1,10 +1,10 @@
-"""`edgewater agent doctor`, the collecting half: looks at this device and goes all the way to a bridge.
+"""Collect the evidence for `edgewater agent doctor`: inspect this device and test the connection up to a bridge.
 
-A running agent is not disturbed: the connection has a client id of its own, and a hello is said only where no agent
-runs, since a bridge answers a device by the nonce of its last hello. That hello names no epochs, so that nothing is
-decided by it (docs/internals/acknowledgements.md).
+A running agent is not disturbed. The probe uses its own MQTT client id. It sends a hello message only if no agent is
+running, because a bridge replies to a device with the nonce of its latest hello. That hello lists no producer sessions,
+so it changes no state (see docs/internals/acknowledgements.md).
 
-**Delivery**: reads, and sends one hello. **Bounds**: each step of the network waits STEP_TIMEOUT_S.
+Limits: each network step times out after STEP_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _ADDRESSES_MAX = 4
 
 
 def examine(layout: Layout) -> Evidence:
-    """Everything that the checks want to know. SettingsError: the settings file is wrong."""
+    """Collect everything that the checks need. Raise SettingsError if the settings file is invalid."""
     settings = load(AgentSettings, "agent", file=layout.at(layout.settings), environment={})
     device = settings.device or default_device()
     spool = layout.at(settings.dir)
@@ -91,15 +91,15 @@ def examine(layout: Layout) -> Evidence:
 
 def _disk(spool: Path) -> dict[str, Any]:
     try:
-        found = os.statvfs(spool)
+        file_system = os.statvfs(spool)
     except OSError as error:
         return {"disk_problem": f"{spool}: {error.strerror}"}
-    problem = f"{spool} is on a disk that can only be read" if found.f_flag & os.ST_RDONLY else ""
-    return {"disk_free_bytes": found.f_bavail * found.f_frsize, "disk_problem": problem}
+    problem = f"{spool} is on a read-only file system" if file_system.f_flag & os.ST_RDONLY else ""
+    return {"disk_free_bytes": file_system.f_bavail * file_system.f_frsize, "disk_problem": problem}
 
 
 def _rights(layout: Layout, spool: Path, identity: Path | None) -> Iterator[str]:
-    """What the agent's user could not use, or what others could read."""
+    """Yield a message for each file that the agent's user could not use, or secret that others could read."""
     owner = owner_in(layout.root, USER) if layout.system else None
     if layout.system and owner is None:
         yield f"there is no user {USER}"
@@ -110,19 +110,19 @@ def _rights(layout: Layout, spool: Path, identity: Path | None) -> Iterator[str]
         paths += [identity, *(identity / name for name in (KEY, CERTIFICATE, AUTHORITIES))]
     for path in paths:
         try:
-            found = path.stat()
+            file_stat = path.stat()
         except OSError as error:
             yield f"{path}: {error.strerror}"
             continue
-        if found.st_uid != user:
-            yield f"{path}: belongs to user {found.st_uid}, not {user}"
-        elif path.name == KEY and stat.S_IMODE(found.st_mode) & 0o077:
-            yield f"{path}: others may read it (mode {stat.S_IMODE(found.st_mode):o})"
+        if file_stat.st_uid != user:
+            yield f"{path}: belongs to user {file_stat.st_uid}, not {user}"
+        elif path.name == KEY and stat.S_IMODE(file_stat.st_mode) & 0o077:
+            yield f"{path}: others may read it (mode {stat.S_IMODE(file_stat.st_mode):o})"
 
 
 def _spool(spool: Path) -> tuple[str, SpoolView | None]:
     if not (spool / FILE_NAME).exists():
-        # The agent makes it with its first start, which is another line's matter.
+        # The agent creates the spool at its first start. An agent that never started is reported by another check.
         return "", None
     try:
         return "", read_spool(spool)
@@ -145,12 +145,12 @@ def _waiting(view: SpoolView | None) -> dict[str, Any]:
 
 
 def _said(*command: str | Path) -> str:
-    """What a tool prints; nothing where it is missing or fails."""
+    """Return a command's output, or "" if it is missing or fails."""
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=STEP_TIMEOUT_S, check=False)
+        result = subprocess.run(command, capture_output=True, text=True, timeout=STEP_TIMEOUT_S, check=False)
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return done.stdout.strip() if done.returncode == 0 else ""
+    return result.stdout.strip() if result.returncode == 0 else ""
 
 
 def _synchronized() -> bool | None:
@@ -158,6 +158,7 @@ def _synchronized() -> bool | None:
 
 
 def _service(layout: Layout) -> tuple[str, int]:
+    """Return the unit's state and its number of restarts."""
     if layout.root is not None or not systemd_runs():
         return "", 0
     show = (*layout.systemctl.split(), "show", layout.unit.name, "--value")
@@ -176,7 +177,7 @@ def _identity(folder: Path | None) -> dict[str, Any]:
 
 
 def certificate_days(identity: Path) -> float:
-    """How long its certificate is still valid; negative: it was. StopError without openssl."""
+    """Return the days until the certificate expires, negative if it has. Raise StopError if openssl is missing."""
     return _days(call("openssl", "x509", "-in", identity / CERTIFICATE, "-noout", "-enddate").strip().partition("=")[2])
 
 
@@ -184,18 +185,17 @@ def _days(not_after: str) -> float:
     return (ssl.cert_time_to_seconds(not_after) - time.time()) / 86_400
 
 
-# -- the way to the brokers ------------------------------------------------------------------------------------
-
-
 def _brokers(
     settings: AgentSettings, device: str, identity: Path | None, *, ask: bool
 ) -> tuple[list[BrokerEvidence], float | None]:
-    found, bridge_time_s = [], None
+    """Probe each broker and return the results and a bridge's time, if one answered. `ask` enables the hello."""
+    results = []
+    bridge_time_s = None
     for endpoint in parse_endpoints(settings.mqtt):
         evidence, time_s = _broker(endpoint.url, settings, device, identity, ask=ask)
-        found.append(evidence)
+        results.append(evidence)
         bridge_time_s = time_s or bridge_time_s
-    return found, bridge_time_s
+    return results, bridge_time_s
 
 
 def _broker(
@@ -212,9 +212,9 @@ def _broker(
     except OSError as error:
         return _evidence(fields | {"resolving": error.strerror or str(error)}), None
     try:
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         plain = socket.create_connection((address.host, address.port), STEP_TIMEOUT_S)
-        fields |= {"connecting": "", "connect_ms": (time.monotonic() - began_s) * 1000}
+        fields |= {"connecting": "", "connect_ms": (time.monotonic() - started_s) * 1000}
     except OSError as error:
         return _evidence(fields | {"connecting": error.strerror or str(error)}), None
     with plain:
@@ -241,7 +241,7 @@ def _evidence(fields: dict[str, Any]) -> BrokerEvidence:
 def _session(
     url: str, settings: AgentSettings, device: str, context: ssl.SSLContext | None, *, ask: bool
 ) -> tuple[str, bool | None, float | None]:
-    """(why the broker refuses this device, whether a bridge answered, the bridge's time)."""
+    """Return the broker's reason for rejecting this device (or ""), whether a bridge answered, and its time."""
     events: queue.Queue[Event] = queue.Queue()
     connection = Connection(
         url,
@@ -262,8 +262,12 @@ def _session(
         nonce = acknowledgements.visiting_nonce()
         connection.publish(topics.hello_topic(device), acknowledgements.encode(acknowledgements.make_hello(nonce, ())))
         answer = _next(events, lambda event: _answer(event, nonce) is not None)
-        found = None if answer is None else _answer(answer, nonce)
-        return "", found is not None, None if found is None or not found.time_us else found.time_us / 1e6
+        acknowledgement = None if answer is None else _answer(answer, nonce)
+        return (
+            "",
+            acknowledgement is not None,
+            None if acknowledgement is None or not acknowledgement.time_us else acknowledgement.time_us / 1e6,
+        )
     finally:
         connection.close()
 
@@ -272,20 +276,20 @@ def _answer(event: Event, nonce: bytes) -> acknowledgements.Acknowledgement | No
     if not isinstance(event, Received):
         return None
     try:
-        found = acknowledgements.decode_acknowledgement(event.payload)
+        acknowledgement = acknowledgements.decode_acknowledgement(event.payload)
     except DecodeError:
         return None
-    return found if found.nonce == nonce else None
+    return acknowledgement if acknowledgement.nonce == nonce else None
 
 
-def _next(events: queue.Queue[Event], wanted: Callable[[Event], bool]) -> Event | None:
-    """The first event of that kind within STEP_TIMEOUT_S."""
-    end_s = time.monotonic() + STEP_TIMEOUT_S
-    while (left_s := end_s - time.monotonic()) > 0:
+def _next(events: queue.Queue[Event], predicate: Callable[[Event], bool]) -> Event | None:
+    """Return the first event that satisfies `predicate`, or None after STEP_TIMEOUT_S."""
+    deadline_s = time.monotonic() + STEP_TIMEOUT_S
+    while (remaining_s := deadline_s - time.monotonic()) > 0:
         try:
-            event = events.get(timeout=left_s)
+            event = events.get(timeout=remaining_s)
         except queue.Empty:
             return None
-        if wanted(event):
+        if predicate(event):
             return event
     return None

@@ -1,7 +1,10 @@
-"""`edgewater agent install`: the steps from nothing to an agent that starts at boot. Done again, they repair.
+"""Define the steps of `edgewater agent install`, which set up an agent that starts at boot.
 
-**Delivery**: cut off at any step, the next try goes on. What a person wrote stays: a settings file that says the same
-device and brokers is left as it is, another is kept beside the new one. **Bounds**: as the unit says.
+Guarantees: every step is idempotent, so running the command again resumes an interrupted installation or repairs a
+damaged one. The user's edits are preserved. A settings file with the same device, brokers, spool and identity is left
+unchanged. Any other is saved next to the new one.
+
+The agent's resource limits are in `systemd_unit.py`.
 """
 
 from __future__ import annotations
@@ -40,20 +43,24 @@ mqtt = {mqtt}
 {identity}dir = {spool}
 run_dir = {run}
 
-# For SD cards and other flash: rows are gathered for 10 s, and written once for all functions. The agent's defaults
-# (0.2 s and 0 s) write 13 GB a day for 10 readings/s of five functions, these a fiftieth. The price: after a loss of
-# power up to 20 s of rows are missing, which were not accepted yet; and rows arrive up to 20 s later.
+# These two settings reduce wear on SD cards and other flash: rows are buffered, then written once for all functions.
+# In exchange, rows arrive up to 20 s later, and a power cut or crash can lose the last 20 s of rows.
+# If you remove them, the defaults apply: flush_interval_s = 0.2 and spool_commit_interval_s = 1.
+# For 10 readings/s from five functions, the defaults write 2.8 GB a day, and the values below write 265 MB.
 flush_interval_s = 10
 spool_commit_interval_s = 10
 
-# When it is stopped, it sends what it has for at most so long; the rest goes with the next start.
+# When the agent is stopped, it keeps sending for at most this long. The rest is sent after the next start.
 drain_timeout_s = 10
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wanted:
-    """What the command line asks for. `identity`: a folder to copy; `token` or `joining`: to get one with."""
+    """The options of the command line.
+
+    The client certificate is either copied from the folder `identity`, or requested with `token` or `joining`.
+    """
 
     device: str
     mqtt: str
@@ -66,97 +73,98 @@ class Wanted:
     start: bool = True
 
 
-def check(wanted: Wanted, layout: Layout, *, dry_run: bool = False) -> None:
-    """Before anything is done: SettingsError or StopError for what cannot work."""
+def check(options: Wanted, layout: Layout, *, dry_run: bool = False) -> None:
+    """Raise SettingsError or StopError if the installation cannot work. Call this before changing anything."""
     if layout.system and os.geteuid() != 0 and not dry_run:
         raise StopError("an installation for the system needs root: put sudo before this command, or add --user")
-    checked(AgentSettings(device=wanted.device, mqtt=wanted.mqtt))
-    secure = [parse_mqtt_url(endpoint.url).tls for endpoint in parse_mqtt_endpoints(wanted.mqtt, "--mqtt")]
-    if (wanted.token or wanted.joining) and wanted.identity:
-        raise SettingsError("--token and --join get an identity and --identity brings one; give one of them")
-    if (wanted.token or wanted.identity) and not any(secure):
-        raise SettingsError(f"an identity is for TLS, and {redacted(wanted.mqtt)} has none; write mqtts://")
-    if wanted.identity is not None and not (wanted.identity / CERTIFICATE).is_file():
-        raise SettingsError(f"--identity {wanted.identity} has no {CERTIFICATE}; `edgewater agent enroll` makes one")
-    if not wanted.spool.is_absolute():
-        raise SettingsError(f"--dir {wanted.spool} is no absolute path; begin it with /")
-    for path in wanted.functions:
+    checked(AgentSettings(device=options.device, mqtt=options.mqtt))
+    uses_tls = [parse_mqtt_url(endpoint.url).tls for endpoint in parse_mqtt_endpoints(options.mqtt, "--mqtt")]
+    if (options.token or options.joining) and options.identity:
+        raise SettingsError("--token and --join request a certificate and --identity copies one; give one of them")
+    if (options.token or options.identity) and not any(uses_tls):
+        raise SettingsError(f"a certificate needs TLS, and {redacted(options.mqtt)} has none; write mqtts://")
+    if options.identity is not None and not (options.identity / CERTIFICATE).is_file():
+        raise SettingsError(f"--identity {options.identity} has no {CERTIFICATE}; `edgewater agent enroll` makes one")
+    if not options.spool.is_absolute():
+        raise SettingsError(f"--dir {options.spool} is not an absolute path; start it with /")
+    for path in options.functions:
         check_syntax(path)
 
 
 def _toml(value: object) -> str:
-    # A JSON string is a basic string of TOML.
+    # A JSON string is also a valid TOML basic string.
     return json.dumps(str(value))
 
 
 def _identity(layout: Layout) -> str:
-    """What the setting of that name has to be."""
+    """Return the value for the `identity` setting: the identity folder if it has a certificate, otherwise ""."""
     return str(layout.identity) if (layout.at(layout.identity) / CERTIFICATE).is_file() else ""
 
 
-def settings_text(wanted: Wanted, layout: Layout) -> str:
-    """The settings file of a new agent."""
+def settings_text(options: Wanted, layout: Layout) -> str:
+    """Return the text of a new agent's `agent.toml`."""
     identity = _identity(layout)
     line = f"identity = {_toml(identity)}\n" if identity else ""
     return _SETTINGS.format(
         systemctl=layout.systemctl,
         unit=layout.unit.name,
-        device=_toml(wanted.device),
-        mqtt=_toml(wanted.mqtt),
+        device=_toml(options.device),
+        mqtt=_toml(options.mqtt),
         identity=line,
-        spool=_toml(wanted.spool),
+        spool=_toml(options.spool),
         run=_toml(layout.run),
     )
 
 
-def install_steps(wanted: Wanted, layout: Layout, program: Program) -> Iterator[Step]:
-    """In order. They look at the system when they are done, not before."""
+def install_steps(options: Wanted, layout: Layout, program: Program) -> Iterator[Step]:
+    """Yield the installation steps in order. Each step inspects the system when it runs, not when it is created."""
     at = layout.at
 
     def owner() -> Owner | None:
         return owner_in(layout.root, USER) if layout.system else None
 
     if layout.system:
-        yield Step(f"make the user {USER}, without a login", lambda: _make_user(layout))
+        yield Step(f"create the user {USER}, without a login", lambda: _make_user(layout))
     yield Step(
         f"put version {program.version} into {at(layout.program / program.version)}",
-        lambda: place(program, at(layout.program), wanted.python),
+        lambda: place(program, at(layout.program), options.python),
     )
-    yield Step(f"use it: {at(layout.current)}, {at(layout.command)}", lambda: _use(layout, program.version))
+    yield Step(f"activate it: {at(layout.current)}, {at(layout.command)}", lambda: _use(layout, program.version))
     yield Step(
-        f"make {at(layout.state)}, for {USER if layout.system else 'you'} alone",
-        lambda: _folders(layout, wanted.spool, owner()),
+        f"create {at(layout.state)}, private to {USER if layout.system else 'you'}",
+        lambda: _folders(layout, options.spool, owner()),
     )
-    if wanted.identity is not None:
+    if options.identity is not None:
         yield Step(
-            f"copy the identity in {wanted.identity} to {at(layout.identity)}",
-            lambda: _copy_identity(wanted.identity, at(layout.identity), owner()),
+            f"copy the identity in {options.identity} to {at(layout.identity)}",
+            lambda: _copy_identity(options.identity, at(layout.identity), owner()),
         )
-    if wanted.token or wanted.joining:
+    if options.token or options.joining:
         yield Step(
-            f"get an identity for the token, into {at(layout.identity)}", lambda: _enroll(wanted, at(layout.identity))
+            f"request a certificate with the token, into {at(layout.identity)}",
+            lambda: _enroll(options, at(layout.identity)),
         )
-    yield Step(f"write the settings, {at(layout.settings)}", lambda: _write_settings(wanted, layout, owner()))
-    if wanted.functions:
-        names = ", ".join(str(path) for path in wanted.functions)
-        yield Step(f"copy {names} to {at(layout.functions)}", lambda: _copy_functions(wanted.functions, layout))
-    yield Step(f"write the unit, {at(layout.unit)}, and have it started at boot", lambda: _write_unit(wanted, layout))
-    if wanted.start and layout.root is None and systemd_runs():
+    yield Step(f"write the settings, {at(layout.settings)}", lambda: _write_settings(options, layout, owner()))
+    if options.functions:
+        names = ", ".join(str(path) for path in options.functions)
+        yield Step(f"copy {names} to {at(layout.functions)}", lambda: _copy_functions(options.functions, layout))
+    yield Step(f"write the unit, {at(layout.unit)}, and enable it at boot", lambda: _write_unit(options, layout))
+    if options.start and layout.root is None and systemd_runs():
         yield restart_step(layout)
 
 
 def restart_step(layout: Layout) -> Step:
-    """(Re)start by systemd."""
+    """Return the step that starts or restarts the agent through systemd."""
     scope = layout.systemctl.split()
 
-    def act() -> None:
+    def restart() -> None:
         if not layout.system:
-            # Or the user's services would end with the last session, and not start at boot.
+            # Without lingering, a user's services stop at logout and do not start at boot.
             call("loginctl", "enable-linger")
         call(*scope, "daemon-reload")
         call(*scope, "restart", "--no-block", layout.unit.name)
 
-    return Step(f"start it: {layout.systemctl} restart {layout.unit.name}", act)
+    return Step(f"start it: {layout.systemctl} restart {layout.unit.name}", restart)
 
 
 def _make_user(layout: Layout) -> None:
@@ -164,7 +172,7 @@ def _make_user(layout: Layout) -> None:
         return
     prefix = [] if layout.root is None else ["--prefix", str(layout.root)]
     if layout.root is not None:
-        # A root folder that is new has no users yet.
+        # A new root folder has no user database yet.
         for name in ("passwd", "group"):
             (layout.root / "etc").mkdir(parents=True, exist_ok=True)
             (layout.root / "etc" / name).touch()
@@ -186,7 +194,7 @@ def _make_user(layout: Layout) -> None:
 
 def _use(layout: Layout, version: str) -> None:
     program = layout.at(layout.program)
-    # A trial that is under way ends: this version was asked for.
+    # Cancel any upgrade trial, because the user has explicitly installed this version.
     (program / launch.TRIAL).unlink(missing_ok=True)
     launch.switch(program, version)
     write_file(layout.at(layout.launcher), Path(launch.__file__).read_text("utf-8"), 0o644)
@@ -205,55 +213,55 @@ def _copy_functions(paths: Sequence[Path], layout: Layout) -> None:
 
 
 def _copy_identity(source: Path | None, folder: Path, owner: Owner | None) -> None:
-    assert source is not None, "asked for"
+    assert source is not None, "--identity was given"
     for path in sorted(source.iterdir()):
         if path.is_file() and not path.name.startswith("."):
             write_file(folder / path.name, path.read_text("utf-8"), 0o600, owner)
 
 
-def _enroll(wanted: Wanted, folder: Path) -> None:
-    """A token is good once: where an earlier try got the identity already, it stays."""
-    if wanted.joining is not None:
-        name = join(wanted.joining, folder, wanted.device).name
-        if name != wanted.device:
-            raise StopError(f"this machine is {name} there already; run this command again with --device {name}")
+def _enroll(options: Wanted, folder: Path) -> None:
+    """Request the client certificate. A token works only once, so a certificate from an earlier attempt is kept."""
+    if options.joining is not None:
+        name = join(options.joining, folder, options.device).name
+        if name != options.device:
+            raise StopError(f"this machine is already enrolled as {name}; run this command again with --device {name}")
         return
     if (folder / CERTIFICATE).is_file() and certificate_days(folder) > 0:
-        print(f"  there is one already; `edgewater agent enroll TOKEN --identity {folder}` replaces it")
+        print(f"  a valid certificate exists; `edgewater agent enroll TOKEN --identity {folder}` replaces it")
         return
-    holder = enroll(wanted.token, folder)
-    if holder.name != wanted.device:
+    holder = enroll(options.token, folder)
+    if holder.name != options.device:
         raise StopError(
-            f"the token was made for {holder.name}, not for {wanted.device}; run this command again with "
-            f"--device {holder.name}, or with a token of `edgewater enroll {wanted.device}`"
+            f"the token was made for {holder.name}, not for {options.device}; run this command again with "
+            f"--device {holder.name}, or with a token of `edgewater enroll {options.device}`"
         )
 
 
-def _write_settings(wanted: Wanted, layout: Layout, owner: Owner | None) -> None:
+def _write_settings(options: Wanted, layout: Layout, owner: Owner | None) -> None:
     path = layout.at(layout.settings)
     if path.exists():
         try:
-            found = load(AgentSettings, "agent", file=path, environment={})
-            said = (found.device, found.mqtt, found.dir, getattr(found, "identity", ""))
-            same = said == (wanted.device, wanted.mqtt, wanted.spool, _identity(layout))
+            existing = load(AgentSettings, "agent", file=path, environment={})
+            existing_values = (existing.device, existing.mqtt, existing.dir, getattr(existing, "identity", ""))
+            same = existing_values == (options.device, options.mqtt, options.spool, _identity(layout))
         except EdgewaterError:
             same = False
         if same:
             return
-        kept = path.with_name(f"{path.name}.before")
-        shutil.copy2(path, kept)
-        print(f"  what it said before is in {kept}")
-    # URLs may have passwords.
+        backup = path.with_name(f"{path.name}.before")
+        shutil.copy2(path, backup)
+        print(f"  the previous settings are in {backup}")
+    # The file is not world-readable, because broker URLs may contain passwords.
     group = None if owner is None else Owner(0, owner.group)
-    write_file(path, settings_text(wanted, layout), 0o640, group)
+    write_file(path, settings_text(options, layout), 0o640, group)
 
 
-def _write_unit(wanted: Wanted, layout: Layout) -> None:
-    text = unit_text(layout, wanted.python, wanted.spool, systemd_version())
+def _write_unit(options: Wanted, layout: Layout) -> None:
+    text = unit_text(layout, options.python, options.spool, systemd_version())
     write_file(layout.at(layout.unit), text, 0o644)
     wants = layout.at(layout.wanted_by)
     wants.mkdir(parents=True, exist_ok=True)
     link = wants / layout.unit.name
     if not link.is_symlink():
-        # What `systemctl enable` does, which needs systemd.
+        # This has the effect of `systemctl enable`, but works without a running systemd.
         link.symlink_to(layout.unit)

@@ -1,16 +1,22 @@
-"""Starts the agent's version in use, and decides about a new one on trial. Copied beside the versions and run by the
-system's Python, so it imports the standard library only, and works when a new version does not.
+"""Start the agent's current version, and roll back an upgrade that fails its trial.
 
-    launch.py prepare PROGRAM STATE             before each start, as the owner of PROGRAM: which version, link switched
-    launch.py run PROGRAM STATE RUN SETTINGS FUNCTIONS    the agent in place of this process
+This file is copied next to the installed versions and run by the system's Python. It imports only the standard library,
+so it works even if a new version does not.
 
-`edgewater agent upgrade` writes PROGRAM/trial.json. While a version is on trial, `run` leaves a watcher behind, which
-reads the agent's status file: when the agent is connected and a bridge has answered with an acknowledgement, it writes
-STATE/verdict.json, and the version stays. When `trial_s` passes without that, it writes the opposite and ends the
-agent; systemd starts it again, and `prepare` goes back to the version before.
+    launch.py prepare PROGRAM STATE
+        Runs before each start, as the owner of PROGRAM. Chooses the version and switches the `current` link.
+    launch.py run PROGRAM STATE RUN SETTINGS FUNCTIONS
+        Replaces this process with the agent.
 
-**Delivery**: each try is on the disk before the start it counts, so a version that takes the machine down is left after
-TRIES_MAX starts, whenever power is cut. **Bounds**: TRIES_MAX starts without a verdict; one watcher for `trial_s`.
+`edgewater agent upgrade` starts a trial by writing PROGRAM/trial.json. During a trial, `run` forks a watcher that polls
+the agent's status file. Once a bridge has acknowledged the agent, the watcher writes a passing STATE/verdict.json and
+the new version stays. If `trial_s` passes first, the watcher writes a failing verdict and stops the agent. systemd then
+restarts it, and `prepare` rolls back to the previous version.
+
+Guarantees: each start is counted on disk before it happens. A version that crashes the machine is therefore rolled back
+after TRIES_MAX starts, even across power cuts.
+
+Limits: a trial allows TRIES_MAX starts without a verdict. Each start has one watcher, which waits for `trial_s`.
 """
 
 from __future__ import annotations
@@ -48,20 +54,21 @@ _END_PATIENCE_S = 10.0
 
 
 def decide(trial: Mapping[str, Any], verdict: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
-    """(version to start, the trial as it has to be on the disk before that). Pure.
+    """Return the version to start, and the updated trial, which must be written to disk first. This does no I/O.
 
-    `trial`: id, old, new, tries, state (trial, passed or failed), reason. `verdict` counts when it has the trial's id.
+    `trial` has the keys id, old, new, tries, reason and state ("trial", "passed" or "failed"). `verdict` is ignored
+    unless it has the trial's id.
     """
-    after = dict(trial)
+    updated = dict(trial)
     if trial["state"] == "trial":
         if verdict.get("id") == trial["id"]:
             passed = verdict.get("passed") is True
-            after |= {"state": "passed" if passed else "failed", "reason": str(verdict.get("reason", ""))[:1000]}
+            updated |= {"state": "passed" if passed else "failed", "reason": str(verdict.get("reason", ""))[:1000]}
         elif trial["tries"] >= TRIES_MAX:
-            after |= {"state": "failed", "reason": f"it ended {trial['tries']} times before a bridge answered it"}
+            updated |= {"state": "failed", "reason": f"it ended {trial['tries']} times before a bridge answered it"}
         else:
-            after["tries"] = trial["tries"] + 1
-    return (trial["old"] if after["state"] == "failed" else trial["new"]), after
+            updated["tries"] = trial["tries"] + 1
+    return (trial["old"] if updated["state"] == "failed" else trial["new"]), updated
 
 
 def _sync(folder: Path) -> None:
@@ -73,19 +80,19 @@ def _sync(folder: Path) -> None:
 
 
 def read_json(path: Path) -> dict[str, Any]:
-    """A small object from a file, empty when there is none. ValueError: it is something else."""
+    """Read a small JSON object, or return {} if the file is missing. Raise ValueError for any other content."""
     try:
         with path.open("rb") as file:
-            found = json.loads(file.read(_BYTES_MAX))
+            document = json.loads(file.read(_BYTES_MAX))
     except FileNotFoundError:
         return {}
-    if not isinstance(found, dict):
-        raise ValueError(f"{path} holds no object; delete it")
-    return found
+    if not isinstance(document, dict):
+        raise ValueError(f"{path} does not contain a JSON object; delete it")
+    return document
 
 
 def write_json(path: Path, value: Mapping[str, Any]) -> None:
-    """Replace the file; durable when this returns."""
+    """Replace the file atomically and durably."""
     temporary = path.with_suffix(".new")
     with temporary.open("w") as file:
         json.dump(value, file)
@@ -96,32 +103,33 @@ def write_json(path: Path, value: Mapping[str, Any]) -> None:
 
 
 def switch(program: Path, version: str) -> None:
-    """Have the link `current` lead to a version; durable when this returns. FileNotFoundError: it is not there."""
+    """Durably point the `current` link at `version`. Raise FileNotFoundError if that version is not installed."""
     if "/" in version or not (program / version / "bin").is_dir():
         raise FileNotFoundError(2, "this version is not installed", str(program / version))
     if (program / CURRENT).is_symlink() and os.readlink(program / CURRENT) == version:
         return
-    new = program / f"{CURRENT}.new"
-    new.unlink(missing_ok=True)
-    new.symlink_to(version)
-    new.replace(program / CURRENT)
+    new_link = program / f"{CURRENT}.new"
+    new_link.unlink(missing_ok=True)
+    new_link.symlink_to(version)
+    new_link.replace(program / CURRENT)
     _sync(program)
 
 
 def trial_of(program: Path) -> dict[str, Any]:
-    """The latest trial, or nothing. A damaged file is nothing too: the agent has to start."""
+    """Return the latest trial, or {} if there is none. A damaged file also gives {}, so that the agent can start."""
     try:
-        found = read_json(program / TRIAL)
+        trial = read_json(program / TRIAL)
     except ValueError as error:
         print(
-            f"{program / TRIAL} cannot be read ({error}); the version that `{CURRENT}` names goes on", file=sys.stderr
+            f"{program / TRIAL} cannot be read ({error}); keeping the version that `{CURRENT}` points to",
+            file=sys.stderr,
         )
         return {}
-    return found if found.keys() >= {"id", "old", "new", "tries", "state", "trial_s"} else {}
+    return trial if trial.keys() >= {"id", "old", "new", "tries", "state", "trial_s"} else {}
 
 
 def verdict_of(state: Path) -> dict[str, Any]:
-    """What the watcher wrote, or nothing. It is the agent's user's file: whatever is in it, nothing stands still."""
+    """Return the watcher's verdict, or {}. The agent's user can write this file, so no content may block a start."""
     try:
         return read_json(state / VERDICT)
     except (OSError, ValueError):
@@ -129,27 +137,29 @@ def verdict_of(state: Path) -> dict[str, Any]:
 
 
 def prepare(program: Path, state: Path) -> None:
-    """Before a start: count it, or settle the trial, and switch the link."""
+    """Count this start or conclude the trial, and switch the `current` link accordingly."""
     if (program / CURRENT).is_symlink() and not (program / CURRENT).exists():
-        # An installation was cut off while it exchanged this version for a fixed one of the same number.
+        # An installation was interrupted while it replaced this version with a repaired copy.
         with contextlib.suppress(FileNotFoundError):
             version = os.readlink(program / CURRENT)
             (program / f".old-{version}").rename(program / version)
     trial = trial_of(program)
     if not trial:
         return
-    version, after = decide(trial, verdict_of(state))
-    if after != trial:
-        write_json(program / TRIAL, after)
+    version, updated = decide(trial, verdict_of(state))
+    if updated != trial:
+        write_json(program / TRIAL, updated)
     switch(program, version)
-    if after["state"] == "trial":
-        print(f"version {version} is on trial, start {after['tries']} of {TRIES_MAX}", file=sys.stderr)
+    if updated["state"] == "trial":
+        print(f"version {version} is on trial, start {updated['tries']} of {TRIES_MAX}", file=sys.stderr)
     elif trial["state"] == "trial":
-        print(f"version {trial['new']} {after['state']}; {version} runs {after['reason']}".rstrip(), file=sys.stderr)
+        print(
+            f"version {trial['new']} {updated['state']}; {version} runs {updated['reason']}".rstrip(), file=sys.stderr
+        )
 
 
 def answered(run: Path, pid: int) -> bool:
-    """Whether the agent with this process id says that a bridge has answered."""
+    """Return True if the status file of the agent with this process id reports a response from a bridge."""
     for path in run.glob("agent-*.json"):
         with contextlib.suppress(OSError, ValueError):
             status = json.loads(path.read_bytes())
@@ -158,37 +168,37 @@ def answered(run: Path, pid: int) -> bool:
     return False
 
 
-def watch(agent: int, pid: int, state: Path, run: Path, trial: Mapping[str, Any]) -> None:
-    """Write the verdict over the agent (a pidfd, and its id), and end it where it did not pass."""
-    end_s = time.monotonic() + trial["trial_s"]
-    while time.monotonic() < end_s:
+def watch(agent_pidfd: int, pid: int, state: Path, run: Path, trial: Mapping[str, Any]) -> None:
+    """Write the trial's verdict, and stop the agent if it failed. Write nothing if the agent exits first."""
+    deadline_s = time.monotonic() + trial["trial_s"]
+    while time.monotonic() < deadline_s:
         if answered(run, pid):
             write_json(state / VERDICT, {"id": trial["id"], "passed": True})
             return
-        if select.select([agent], [], [], _POLL_S)[0]:
+        if select.select([agent_pidfd], [], [], _POLL_S)[0]:
             return
     reason = f"no bridge answered it within {trial['trial_s']:g} s"
     write_json(state / VERDICT, {"id": trial["id"], "passed": False, "reason": reason})
-    print(f"version {trial['new']}: {reason}; it is ended", file=sys.stderr)
-    signal.pidfd_send_signal(agent, signal.SIGTERM)
-    if not select.select([agent], [], [], _END_PATIENCE_S)[0]:
-        signal.pidfd_send_signal(agent, signal.SIGKILL)
+    print(f"version {trial['new']}: {reason}; stopping it", file=sys.stderr)
+    signal.pidfd_send_signal(agent_pidfd, signal.SIGTERM)
+    if not select.select([agent_pidfd], [], [], _END_PATIENCE_S)[0]:
+        signal.pidfd_send_signal(agent_pidfd, signal.SIGKILL)
 
 
 def _leave_watcher(state: Path, run: Path, trial: Mapping[str, Any]) -> None:
     pid = os.getpid()
-    agent = os.pidfd_open(pid)
+    agent_pidfd = os.pidfd_open(pid)
     child = os.fork()
     if child:
-        os.close(agent)
+        os.close(agent_pidfd)
         os.waitpid(child, 0)
         return
-    # Forked twice: the agent, which has no idea of it, then has no child to wait for.
+    # Fork twice, so that the agent does not inherit a child process that it would never reap.
     if os.fork():
         os._exit(0)
     status = 1
     try:
-        watch(agent, pid, state, run, trial)
+        watch(agent_pidfd, pid, state, run, trial)
         status = 0
     except (OSError, ValueError) as error:
         print(f"the trial of version {trial['new']} cannot be watched: {error}", file=sys.stderr)
@@ -197,7 +207,7 @@ def _leave_watcher(state: Path, run: Path, trial: Mapping[str, Any]) -> None:
 
 
 def run(program: Path, state: Path, run_dir: Path, settings: Path, functions: Path) -> None:
-    """Become the agent."""
+    """Replace this process with the agent, after forking a watcher if a trial is in progress."""
     trial = trial_of(program)
     if trial.get("state") == "trial":
         _leave_watcher(state, run_dir, trial)
@@ -206,7 +216,7 @@ def run(program: Path, state: Path, run_dir: Path, settings: Path, functions: Pa
     command = [
         str(python),
         "-m",
-        # Not edgewater.cli: the version in use may be from before the command went there.
+        # The current version may predate `edgewater.cli`, so the old module name is used.
         "edge_agent.cli",
         "agent",
         "run",
@@ -219,7 +229,7 @@ def run(program: Path, state: Path, run_dir: Path, settings: Path, functions: Pa
 
 
 def main(arguments: list[str]) -> None:
-    """`prepare` or `run`, with their folders."""
+    """Run `prepare` or `run` with the paths in the remaining arguments."""
     folders = [Path(argument) for argument in arguments[1:]]
     if arguments[0] == "prepare":
         prepare(*folders)

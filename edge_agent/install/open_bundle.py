@@ -1,10 +1,11 @@
-"""Opens a bundle: one file with the agent for devices without a network. It is the bundle's own `__main__.py` too,
-so it imports the standard library only.
+"""Unpack and run a bundle, the single-file installer for devices without network access.
+
+This file is also the bundle's `__main__.py`, so it imports only the standard library.
 
     python3 edgewater-0.2.0-aarch64.pyz install --device pump-7 --mqtt mqtts://broker.example
 
-**Delivery**: what does not have its checksum is not run. **Bounds**: wheels are unpacked into a temporary folder, and
-removed with it.
+Guarantees: nothing is run if a wheel's checksum is wrong. The wheels are unpacked into a temporary folder, which is
+removed afterwards.
 """
 
 from __future__ import annotations
@@ -22,29 +23,32 @@ from pathlib import Path
 __all__ = ["CONTENTS", "BundleError", "machine", "main", "unpack", "unpack_wheel"]
 
 CONTENTS = "bundle.json"
-"""What a bundle holds: version, machine, and for each Python its wheels with their SHA-256."""
+"""The bundle's manifest lists its version, its machine and, for each Python version, the wheels and their SHA-256."""
 
 
 class BundleError(Exception):
-    """The bundle is damaged, or for another machine; the message says what to do."""
+    """The bundle is damaged or was built for another platform. The message says what to do."""
 
 
 def machine() -> str:
-    """aarch64, armv7l, x86_64 ...: of the programs; below 32-bit ones there may be a 64-bit kernel."""
-    found = os.uname().machine
-    return "armv7l" if found == "aarch64" and struct.calcsize("P") == 4 else found
+    """Return the architecture of this Python, such as aarch64, armv7l or x86_64.
+
+    A 32-bit system may run on a 64-bit kernel, so `uname` alone is not enough.
+    """
+    kernel_machine = os.uname().machine
+    return "armv7l" if kernel_machine == "aarch64" and struct.calcsize("P") == 4 else kernel_machine
 
 
 def unpack_wheel(wheel: Path, folder: Path) -> None:
-    """As installers do it (PEP 427) for wheels that bring modules only. BundleError: it brings more."""
+    """Install a wheel into `folder` (PEP 427). Raise BundleError if it contains more than modules."""
     with zipfile.ZipFile(wheel) as file:
         if any(".data/" in name for name in file.namelist()):
-            raise BundleError(f"{wheel.name} brings more than modules; install it with pip")
+            raise BundleError(f"{wheel.name} contains more than modules; install it with pip")
         file.extractall(folder)
 
 
 def unpack(bundle: Path, folder: Path, python: str) -> None:
-    """The packages for `python` (3.11), as in a site-packages."""
+    """Unpack the packages for a Python version such as "3.11" into `folder`, laid out like site-packages."""
     try:
         with zipfile.ZipFile(bundle) as file:
             contents = json.loads(file.read(CONTENTS))
@@ -62,17 +66,17 @@ def unpack(bundle: Path, folder: Path, python: str) -> None:
             for name, digest in wheels.items():
                 data = file.read(f"wheels/{digest}")
                 if hashlib.sha256(data).hexdigest() != digest:
-                    raise BundleError(f"{bundle.name} is damaged: {name} has another checksum; copy it again")
+                    raise BundleError(f"{bundle.name} is damaged: {name} has the wrong checksum; copy it again")
                 wheel = folder / Path(name).name
                 wheel.write_bytes(data)
                 unpack_wheel(wheel, folder)
                 wheel.unlink()
     except (zipfile.BadZipFile, KeyError, ValueError) as error:
-        raise BundleError(f"{bundle.name} is no bundle, or damaged ({error}); copy it again") from None
+        raise BundleError(f"{bundle.name} is not a bundle, or is damaged ({error}); copy it again") from None
 
 
 def main() -> int:
-    """Run `edgewater agent ...` of the bundle that this is the start of."""
+    """Run `edgewater agent ...` from the bundle that contains this file, and return its exit status."""
     bundle = Path(sys.argv[0]).resolve()
     with tempfile.TemporaryDirectory(prefix="edgewater-") as name:
         try:

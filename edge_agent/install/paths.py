@@ -1,6 +1,8 @@
-"""The folders of an installed agent: for the system by the Filesystem Hierarchy Standard, for one user by XDG.
+"""Define where an installed agent's files are.
 
-    system                                       one user
+A system-wide installation follows the Filesystem Hierarchy Standard, and a per-user one follows XDG.
+
+    system-wide                                  per-user
     /opt/edgewater/VERSION, current              ~/.local/share/edgewater/VERSION, current
     /usr/local/bin/edgewater                     ~/.local/bin/edgewater
     /etc/edgewater/agent.toml, functions/        ~/.config/edgewater/...
@@ -8,9 +10,9 @@
     /run/edgewater                               $XDG_RUNTIME_DIR/edgewater
     /etc/systemd/system/edgewater-agent.service  ~/.config/systemd/user/...
 
-With `root` everything is written below that folder, as packages do with DESTDIR, and files name the paths without it.
+`root` works like DESTDIR in packaging: all files are written below that folder, but the paths inside them omit it.
 
-**Bounds**: one agent of this kind a system, and one a user.
+Limits: there is one installed agent per system, and one per user.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ UNIT = "edgewater-agent.service"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
-    """Paths as the installed files name them; `at` says where they are now."""
+    """The paths of an installation, as they appear in the installed files. Use `resolve` to access them."""
 
     program: Path
     command: Path
@@ -40,47 +42,47 @@ class Layout:
     run: Path
     unit: Path
     wanted_by: Path
-    """The folder of links to units that start at boot."""
+    """The folder with the links to the units that start at boot."""
     system: bool = True
     root: Path | None = None
 
     def at(self, path: Path) -> Path:
-        """Where `path` is from here."""
+        """Return the actual location of `path`, which is below `root` if that is set."""
         return path if self.root is None else self.root / path.relative_to("/")
 
     @property
     def current(self) -> Path:
-        """The link to the version in use."""
+        """The symbolic link to the active version."""
         return self.program / "current"
 
     @property
     def launcher(self) -> Path:
-        """What the unit starts."""
+        """The script that the systemd unit runs."""
         return self.program / "launch.py"
 
     @property
     def identity(self) -> Path:
-        """Key and certificates."""
+        """The folder with the key and certificates."""
         return self.state / "identity"
 
     @property
     def spool(self) -> Path:
-        """Where the spool lies unless another place was chosen."""
+        """The default spool folder."""
         return self.state / "spool"
 
     @property
     def systemctl(self) -> str:
-        """How a person speaks to this agent's service manager."""
+        """The command that controls this agent's service manager."""
         return "systemctl" if self.system else "systemctl --user"
 
     @property
     def installed(self) -> bool:
-        """Whether there is anything of an agent."""
+        """Whether the settings file, the launcher or the unit exists."""
         return any(self.at(path).exists() for path in (self.settings, self.launcher, self.unit))
 
 
 def system_layout(root: Path | None = None) -> Layout:
-    """For the whole system."""
+    """Return the layout of a system-wide installation."""
     units = Path("/etc/systemd/system")
     return Layout(
         program=Path("/opt/edgewater"),
@@ -96,15 +98,17 @@ def system_layout(root: Path | None = None) -> Layout:
 
 
 def user_layout(environment: Mapping[str, str], user_id: int) -> Layout:
-    """For the user with this environment; SettingsError without a home."""
+    """Return the layout of a per-user installation. Raise SettingsError if HOME is not an absolute path."""
     home = Path(environment.get("HOME", ""))
     if not home.is_absolute():
-        raise SettingsError("environment variable HOME names no folder; set it, or install for the whole system")
+        raise SettingsError(
+            "environment variable HOME is not an absolute path; set it, or install for the whole system"
+        )
 
-    def folder(variable: str, otherwise: Path) -> Path:
-        # The specification: relative paths are to be ignored.
+    def folder(variable: str, default: Path) -> Path:
+        # The XDG specification says that relative paths must be ignored.
         value = Path(environment.get(variable, ""))
-        return value if value.is_absolute() else otherwise
+        return value if value.is_absolute() else default
 
     settings = folder("XDG_CONFIG_HOME", home / ".config")
     units = settings / "systemd" / "user"
@@ -122,14 +126,14 @@ def user_layout(environment: Mapping[str, str], user_id: int) -> Layout:
 
 
 def found_layout(user: bool, root: Path | None) -> Layout:
-    """The one that a command is about: `--user`, `--root DIR`, or the system. StopError: there is no agent."""
+    """Return the layout selected by `--user` or `--root DIR`. Raise StopError if no agent is installed there."""
     if user and root is not None:
         raise SettingsError("--root is for an installation of the system; leave out --user")
     layout = user_layout(os.environ, os.getuid()) if user else system_layout(root)
     if not layout.installed:
         other = "without --user" if user else "with --user"
         raise StopError(
-            f"no agent is installed here ({layout.at(layout.settings)} is missing); `edgewater agent install` does "
-            f"that; for the one of {'the system' if user else 'a single user'} run this {other}"
+            f"no agent is installed here ({layout.at(layout.settings)} is missing); `edgewater agent install` installs "
+            f"one; for {'the system-wide' if user else 'a per-user'} agent, run this {other}"
         )
     return layout

@@ -1,12 +1,13 @@
-"""The program as files: those of the distributions that run now, or that lie unpacked in a folder, put into an
-environment of their own or into a wheel.
+"""Copy the files of Edgewater and its dependencies into a new virtual environment or a wheel.
 
-A device needs neither pip nor the package python3-venv for it: Raspberry Pi OS Lite and Debian have neither. What is
-installed is what runs the command, file by file (`importlib.metadata` knows which); in a developer's working copy,
-whose distribution lists no modules, the packages themselves.
+The files come from the running installation or from an unpacked folder, and `importlib.metadata` lists them. In a
+developer's editable installation, whose metadata lists no modules, the source packages are copied instead. A device
+thus needs neither pip nor python3-venv, which Debian and Raspberry Pi OS Lite lack.
 
-**Delivery**: a version is made beside the others and gets its name when it is complete and synced; so a folder with a
-version's name is whole, whenever the making was cut off. **Bounds**: three distributions; without symbolic links.
+Guarantees: a version is built next to the others and renamed into place once it is complete and synced. A folder named
+after a version is therefore always complete.
+
+Limits: only the three DISTRIBUTIONS are copied, and symbolic links are not preserved.
 """
 
 from __future__ import annotations
@@ -38,51 +39,53 @@ __all__ = [
 ]
 
 PARTS = ("edgewater", "msgspec", "paho-mqtt")
-"""The distributions of a device."""
+"""The distributions that a device needs."""
 THIS_PYTHON = "{}.{}".format(*sys.version_info)
 _ROOMS = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _LEFT_OUT = ("__pycache__", "direct_url.json", "INSTALLER", "REQUESTED")
 _COMPILED = ("edge_agent", "edgewater", "msgspec", "paho")
-"""What a device runs; the command's other rooms are compiled by nobody there."""
-# By its old name: the version in use may be from before the command went to edgewater.cli.
+"""The packages that a device runs. The others are not compiled to bytecode there."""
+# The current version may predate `edgewater.cli`, so the old module name is used.
 _STARTER = "#!/bin/sh\nexec '{python}' -m edge_agent.cli \"$@\"\n"
 
 
 class Program:
-    """Files of the program, as (name below site-packages, where it is now)."""
+    """The files of one version of Edgewater and its dependencies."""
 
-    def __init__(self, parts: Iterable[metadata.Distribution]) -> None:
-        """`parts` are distributions; StopError when one of PARTS is missing."""
-        self._parts = {part.metadata["Name"].lower().replace("_", "-"): part for part in parts}
+    def __init__(self, distributions: Iterable[metadata.Distribution]) -> None:
+        """Raise StopError if one of DISTRIBUTIONS is missing."""
+        self._parts = {
+            distribution.metadata["Name"].lower().replace("_", "-"): distribution for distribution in distributions
+        }
         missing = [name for name in PARTS if name not in self._parts]
         if missing:
-            raise StopError(f"the program is not whole: {', '.join(missing)} missing; get it anew")
+            raise StopError(f"the program is incomplete: {', '.join(missing)} missing; get a new copy")
         self.version = self._parts["edgewater"].version
 
     def files(self, name: str) -> Iterator[tuple[str, Path]]:
-        """Of one part."""
-        part = self._parts[name]
-        found = []
-        for file in part.files or ():
-            path = Path(str(part.locate_file(file)))
+        """Yield each file of the distribution `name` as its path below site-packages and its current location."""
+        distribution = self._parts[name]
+        entries = []
+        for file in distribution.files or ():
+            path = Path(str(distribution.locate_file(file)))
             if not file.parts[0].startswith("..") and not set(file.parts) & set(_LEFT_OUT) and path.is_file():
-                found.append((str(file), path))
-        if name == "edgewater" and not any(file.startswith("edge_agent/") for file, _ in found):
-            found = [(file, path) for file, path in found if ".dist-info/" in file]
-            found += _working_copy()
-        yield from found
+                entries.append((str(file), path))
+        if name == "edgewater" and not any(file.startswith("edge_agent/") for file, _ in entries):
+            entries = [(file, path) for file, path in entries if ".dist-info/" in file]
+            entries += _working_copy()
+        yield from entries
 
 
 def _working_copy() -> Iterator[tuple[str, Path]]:
     folder = Path(__file__).resolve().parents[2]
-    for room in _ROOMS:
-        for path in sorted((folder / room).rglob("*")):
+    for package in _ROOMS:
+        for path in sorted((folder / package).rglob("*")):
             if path.is_file() and "__pycache__" not in path.parts:
                 yield str(path.relative_to(folder)), path
 
 
 def running_program() -> Program:
-    """What runs this command."""
+    """Return the files of the installation that runs this command."""
     try:
         return Program(metadata.distribution(name) for name in PARTS)
     except metadata.PackageNotFoundError as error:
@@ -92,14 +95,14 @@ def running_program() -> Program:
 
 
 def unpacked_program(folder: Path) -> Program:
-    """What lies in `folder` as in a site-packages."""
+    """Return the files in `folder`, which is laid out like site-packages."""
     return Program(metadata.distributions(path=[str(folder)]))
 
 
 def python_version(python: Path) -> str:
-    """`3.11` of an interpreter; StopError when it cannot be run."""
+    """Return an interpreter's version, such as "3.11". Raise StopError if it cannot be run."""
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             [python, "-I", "-c", "import sys; print('%d.%d' % sys.version_info[:2])"],
             capture_output=True,
             text=True,
@@ -108,13 +111,14 @@ def python_version(python: Path) -> str:
         )
     except (OSError, subprocess.SubprocessError) as error:
         raise StopError(f"{python} cannot be run ({error}); install python3, or name one with --python") from None
-    return done.stdout.strip()
+    return result.stdout.strip()
 
 
 def place(program: Program, folder: Path, python: Path) -> Path:
-    """Make `folder`/VERSION, an environment of `python` with the program in it, in place of one that is there.
+    """Create `folder`/VERSION, a virtual environment of `python` with the program in it, and return its path.
 
-    StopError: the compiled libraries are for another Python.
+    An existing copy of that version is replaced. Raise StopError if the program's compiled libraries are for another
+    Python version.
     """
     version = python_version(python)
     if version != THIS_PYTHON:
@@ -123,20 +127,23 @@ def place(program: Program, folder: Path, python: Path) -> Path:
             f"run this command with {python}, or name another with --python"
         )
     make_folder(folder)
-    new, old, final = folder / ".new", folder / f".old-{program.version}", folder / program.version
+    new = folder / ".new"
+    old = folder / f".old-{program.version}"
+    final = folder / program.version
     if not final.exists() and old.exists():
         old.rename(final)
-    for left in (new, old):
-        shutil.rmtree(left, ignore_errors=True)
+    for leftover in (new, old):
+        shutil.rmtree(leftover, ignore_errors=True)
     packages = new / "lib" / f"python{version}" / "site-packages"
     packages.mkdir(parents=True)
     (new / "bin").mkdir()
-    # PEP 405: this file and the link beside it are an environment. The system's packages are there for functions: on
-    # Debian `apt-get install python3-gpiozero` is how a device gets its sensors' libraries. Ours come first.
+    # This file and the link to the interpreter make a virtual environment (PEP 405). System packages stay visible,
+    # because on Debian functions get their sensor libraries with commands like `apt-get install python3-gpiozero`. The
+    # environment's own packages take precedence.
     (new / "pyvenv.cfg").write_text(f"home = {python.parent}\ninclude-system-site-packages = true\n")
     (new / "bin" / "python3").symlink_to(python)
-    for part in PARTS:
-        for name, path in program.files(part):
+    for distribution in PARTS:
+        for name, path in program.files(distribution):
             (packages / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(path, packages / name)
     _compile(python, packages)
@@ -146,7 +153,7 @@ def place(program: Program, folder: Path, python: Path) -> Path:
     new.chmod(0o755)
     os.sync()
     if final.exists():
-        # Power cut between these two: `launch.py prepare` puts the old one back.
+        # If power is cut between the two renames, `launch.py prepare` restores the old copy.
         final.rename(old)
     new.rename(final)
     sync_folder(folder)
@@ -155,42 +162,46 @@ def place(program: Program, folder: Path, python: Path) -> Path:
 
 
 def _compile(python: Path, packages: Path) -> None:
-    """The agent may not write there, and would compile itself anew at each start."""
+    """Compile the packages now. The agent cannot write to them, so it would otherwise recompile at every start."""
     folders = [str(packages / name) for name in _COMPILED]
-    done = subprocess.run(
+    result = subprocess.run(
         [python, "-I", "-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash", *folders],
         capture_output=True,
         text=True,
         check=False,
     )
-    if done.returncode != 0:
-        raise StopError(f"the program cannot be compiled: {(done.stdout + done.stderr).strip()[-1000:]}; get it anew")
+    if result.returncode != 0:
+        raise StopError(
+            f"the program cannot be compiled: {(result.stdout + result.stderr).strip()[-1000:]}; reinstall it"
+        )
 
 
 def starter(python: Path) -> str:
-    """The text of the command `edgewater`."""
+    """Return the text of the `edgewater` shell script, which runs the command with `python`."""
     return _STARTER.format(python=python)
 
 
-def write_wheel(program: Program, part: str, folder: Path) -> Path:
-    """One part as a wheel in `folder`. Formats: PEP 427, and RECORD of PEP 376."""
-    files = dict(program.files(part))
-    (about,) = (name for name in files if name.endswith(".dist-info/WHEEL"))
-    info = about.removesuffix("/WHEEL")
-    tags = [line.split()[1] for line in files[about].read_text("utf-8").splitlines() if line.startswith("Tag:")]
-    path = folder / f"{info.removesuffix('.dist-info')}-{tags[0]}.whl"
+def write_wheel(program: Program, distribution: str, folder: Path) -> Path:
+    """Write one distribution as a wheel (PEP 427, with the RECORD of PEP 376) into `folder`, and return its path."""
+    files = dict(program.files(distribution))
+    (wheel_metadata,) = (name for name in files if name.endswith(".dist-info/WHEEL"))
+    dist_info = wheel_metadata.removesuffix("/WHEEL")
+    tags = [
+        line.split()[1] for line in files[wheel_metadata].read_text("utf-8").splitlines() if line.startswith("Tag:")
+    ]
+    path = folder / f"{dist_info.removesuffix('.dist-info')}-{tags[0]}.whl"
     record = []
     with zipfile.ZipFile(path, "w") as wheel:
 
         def add(name: str, data: bytes) -> None:
-            # A fixed time: the same program gives the same file.
+            # A fixed timestamp makes the wheel reproducible.
             wheel.writestr(zipfile.ZipInfo(name, (1980, 1, 1, 0, 0, 0)), data, zipfile.ZIP_DEFLATED)
 
         for name, file in files.items():
-            if name != f"{info}/RECORD":
+            if name != f"{dist_info}/RECORD":
                 data = file.read_bytes()
                 digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()
                 record.append(f"{name},sha256={digest},{len(data)}\n")
                 add(name, data)
-        add(f"{info}/RECORD", "".join([*record, f"{info}/RECORD,,\n"]).encode())
+        add(f"{dist_info}/RECORD", "".join([*record, f"{dist_info}/RECORD,,\n"]).encode())
     return path

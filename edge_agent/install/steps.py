@@ -1,6 +1,10 @@
-"""Steps of an installation: each says what it does, can be done again, and fixes what an earlier try left half done.
+"""Run installation steps, and provide the file and system operations that they use.
 
-**Delivery**: files are replaced whole and synced. **Bounds**: a tool of the system that is called has TOOL_TIMEOUT_S.
+Each step has a description and is idempotent, so it also completes whatever an earlier attempt left unfinished.
+
+Guarantees: files are replaced atomically and synced.
+
+Limits: system commands time out after TOOL_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ TOOL_TIMEOUT_S = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """`says` in the imperative; `act` may be done any number of times."""
+    """One step. `says` describes it in the imperative, and `act` can be called any number of times."""
 
     says: str
     act: Callable[[], object]
@@ -39,14 +43,14 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """Numbers of user and group."""
+    """A numeric user id and group id."""
 
     user: int
     group: int
 
 
 def do_all(steps: Sequence[Step], *, dry_run: bool) -> None:
-    """One after the other, each told before it is done; or only told."""
+    """Print and run each step in turn. With `dry_run`, only print them."""
     for step in steps:
         print(f"{'would ' if dry_run else ''}{step.says}", flush=True)
         if not dry_run:
@@ -54,10 +58,10 @@ def do_all(steps: Sequence[Step], *, dry_run: bool) -> None:
 
 
 def call(*command: str | Path) -> str:
-    """Run a tool of the system; its output. StopError with what it said when it fails."""
+    """Run a system command and return its standard output. Raise StopError with its error output if it fails."""
     line = " ".join(map(str, command))
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             list(map(str, command)),
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -68,15 +72,15 @@ def call(*command: str | Path) -> str:
     except FileNotFoundError:
         raise StopError(f"{command[0]} is missing on this system; install it, and run this command again") from None
     except subprocess.TimeoutExpired:
-        raise StopError(f"`{line}` did not end within {TOOL_TIMEOUT_S:g} s; try it by hand") from None
-    if done.returncode != 0:
-        said = (done.stderr or done.stdout).strip()[-1000:]
-        raise StopError(f"`{line}` ended with {done.returncode}: {said}; fix that, and run this command again")
-    return done.stdout
+        raise StopError(f"`{line}` did not finish within {TOOL_TIMEOUT_S:g} s; try running it manually") from None
+    if result.returncode != 0:
+        output = (result.stderr or result.stdout).strip()[-1000:]
+        raise StopError(f"`{line}` exited with {result.returncode}: {output}; fix that, and run this command again")
+    return result.stdout
 
 
 def owner_in(root: Path | None, name: str) -> Owner | None:
-    """A system user's numbers in the passwd file below `root`, None when there is no such user."""
+    """Return a user's ids from the passwd file below `root`, or None if there is no such user."""
     passwd = Path("/etc/passwd") if root is None else root / "etc" / "passwd"
     if not passwd.is_file():
         return None
@@ -88,9 +92,9 @@ def owner_in(root: Path | None, name: str) -> Owner | None:
 
 
 def owned_folder(path: Path, mode: int, owner: Owner | None) -> None:
-    """Make a folder durably, with these rights."""
+    """Durably create a folder with this mode and owner."""
     make_folder(path)
-    # What lies in a folder of the agent's user may be a link by now, and this is done as root.
+    # This runs as root, and the agent's user could have replaced the folder with a symbolic link.
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:
         if owner is not None:
@@ -101,7 +105,7 @@ def owned_folder(path: Path, mode: int, owner: Owner | None) -> None:
 
 
 def write_file(path: Path, text: str, mode: int, owner: Owner | None = None) -> None:
-    """Replace a file whole, synced, with these rights from the first moment on."""
+    """Replace a file atomically and durably. It is never accessible with wider permissions than `mode`."""
     make_folder(path.parent)
     temporary = path.with_name(f".{path.name}.new")
     temporary.unlink(missing_ok=True)
@@ -118,12 +122,12 @@ def write_file(path: Path, text: str, mode: int, owner: Owner | None = None) -> 
 
 
 def systemd_runs() -> bool:
-    """Whether systemd runs this system; sd_booted(3) asks the same."""
+    """Return True if the system was booted with systemd. This is the check that sd_booted(3) makes."""
     return Path("/run/systemd/system").is_dir()
 
 
 def systemd_version() -> int:
-    """Its number, 0 where there is none."""
+    """Return systemd's version number, or 0 if it is not installed."""
     try:
         words = call("systemctl", "--version").split()
     except StopError:

@@ -1,8 +1,7 @@
-"""The systemd unit of the agent, as text; systemd.service(5), systemd.exec(5) and systemd.resource-control(5).
+"""Generate the agent's systemd unit. See systemd.service(5), systemd.exec(5) and systemd.resource-control(5).
 
-What is closed can be opened for a device in a drop-in (`systemctl edit edgewater-agent`), as docs/devices.md shows.
-
-**Bounds**: memory, processes and lines in the journal, as named below.
+The unit sandboxes the agent and limits its memory, processes and journal lines. A device can relax these restrictions
+in a drop-in (`systemctl edit edgewater-agent`), as docs/devices.md shows.
 """
 
 from __future__ import annotations
@@ -15,14 +14,14 @@ __all__ = ["BACK_OFF_SINCE", "MEMORY_MAX", "unit_text"]
 
 MEMORY_MAX = "256M"
 BACK_OFF_SINCE = 254
-"""The version of systemd that can wait longer after each failure."""
+"""The first systemd version that can increase the restart delay after each failure."""
 
 _HEAD = """\
-# Written by `edgewater agent install`, and written anew by it; changes belong into `{systemctl} edit {unit}`.
+# `edgewater agent install` writes and overwrites this file. Make changes with `{systemctl} edit {unit}`.
 [Unit]
-Description=Edgewater agent: measures on this device and sends
+Description=Edgewater agent: collects and sends this device's readings
 After=network.target time-sync.target
-# Whatever fails, it is tried again: nobody may be near the device.
+# Never stop restarting, because the device may be unattended.
 StartLimitIntervalSec=0
 {mounts}
 [Service]
@@ -30,20 +29,20 @@ Type=notify
 NotifyAccess=main
 ExecStartPre={privileged}{python} -I {launcher} prepare {program} {state}
 ExecStart={python} -I {launcher} run {program} {state} {run} {settings} {functions}
-# Until every function's file is loaded.
+# The agent is ready once all function files are loaded.
 TimeoutStartSec=180
 TimeoutStopSec=30
 KillMode=mixed
 WatchdogSec=60
 Restart=always
-# It was stopped while rows waited in the spool: no failure.
+# Status 3 means that it was stopped with rows left in the spool, which is not a failure.
 SuccessExitStatus=3
 {back_off}
 RuntimeDirectory=edgewater
 RuntimeDirectoryPreserve=restart
 UMask=0027
 
-# The agent needs 30 MB, a function 2 MB and what its libraries take. A function that grows without end is ended alone.
+# The agent needs 30 MB, and a function 2 MB plus its libraries. If a function leaks memory, only it is killed.
 MemoryMax={memory}
 OOMPolicy=continue
 TasksMax=256
@@ -55,10 +54,10 @@ LockPersonality=yes
 RestrictRealtime=yes
 RestrictSUIDSGID=yes
 RestrictNamespaces=yes
-# Netlink: the C library asks there which addresses a name may have.
+# The C library uses netlink when it resolves names.
 RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
 SystemCallArchitectures=native
-# The four by name confine functions further.
+# The agent uses the four named system calls to sandbox functions further.
 SystemCallFilter=@system-service seccomp landlock_create_ruleset landlock_add_rule landlock_restrict_self
 SystemCallFilter=~@privileged
 SystemCallErrorNumber=EPERM
@@ -81,21 +80,21 @@ ProtectHostname=yes
 ProtectKernelLogs=yes
 ProtectKernelModules=yes
 ProtectKernelTunables=yes
-# Not ProcSubset=pid: the function `host` reads /proc/stat and its neighbours.
+# ProcSubset=pid is not set, because the function `host` reads /proc/stat and similar files.
 ProtectProc=invisible
 RemoveIPC=yes
-# Not MemoryDenyWriteExecute: libraries of functions may compile (numba, cffi).
+# MemoryDenyWriteExecute is not set, because libraries that functions use may generate code (numba, cffi).
 """
 
 
 def _back_off(version: int) -> str:
     if version >= BACK_OFF_SINCE:
         return "RestartSec=1\nRestartSteps=6\nRestartMaxDelaySec=60"
-    return f"# systemd {BACK_OFF_SINCE} and newer wait longer after each failure; this one cannot.\nRestartSec=10"
+    return f"# systemd {BACK_OFF_SINCE} and newer support restart backoff, but this version does not.\nRestartSec=10"
 
 
 def _word(path: Path) -> str:
-    """As one word of a unit's line; systemd.syntax(7), and % begins a specifier."""
+    """Quote a path as one word of a unit file (systemd.syntax(7)), and escape %, which starts a specifier."""
     text = str(path).replace("%", "%%")
     if not any(character in text for character in " \t\"'\\"):
         return text
@@ -103,8 +102,8 @@ def _word(path: Path) -> str:
 
 
 def unit_text(layout: Layout, python: Path, spool: Path, systemd_version: int) -> str:
-    """The unit for a layout; `spool` may lie outside of it."""
-    elsewhere = not spool.is_relative_to(layout.state)
+    """Return the text of the unit. `spool` may be outside the layout's state folder."""
+    spool_is_external = not spool.is_relative_to(layout.state)
     text = _HEAD.format(
         systemctl=layout.systemctl,
         unit=layout.unit.name,
@@ -118,10 +117,10 @@ def unit_text(layout: Layout, python: Path, spool: Path, systemd_version: int) -
         memory=MEMORY_MAX,
         back_off=_back_off(systemd_version),
         privileged="+" if layout.system else "",
-        mounts=f"RequiresMountsFor={_word(spool)}\n" if elsewhere else "",
+        mounts=f"RequiresMountsFor={_word(spool)}\n" if spool_is_external else "",
     )
     if layout.system:
         text += _SYSTEM
-        if elsewhere:
+        if spool_is_external:
             text += f"ReadWritePaths={_word(spool)}\n"
     return f"{text}\n[Install]\nWantedBy={layout.wanted_by.name.removesuffix('.wants')}\n"

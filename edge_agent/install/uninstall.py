@@ -1,7 +1,8 @@
-"""`edgewater agent uninstall`: everything away that `install` made, but no rows that nobody else has without asking.
+"""Define the steps of `edgewater agent uninstall`, which remove everything that `install` created.
 
-**Delivery**: the agent is stopped first, and sends what it can within its `drain_timeout_s`; what then waits in the
-spool is counted. **Bounds**: of a spool outside of the agent's own folder only the spool's files are deleted.
+Guarantees: unsent rows are never deleted without the user's consent. The agent is stopped first and sends what it can
+within `drain_timeout_s`, and only then is the backlog counted. If the spool is outside the agent's own folder, only the
+spool's files are deleted there.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ __all__ = ["ask", "removal_steps", "spool_of", "start_again", "stop", "unsent"]
 
 
 def spool_of(layout: Layout) -> Path:
-    """Where the settings say that the spool is; the usual place when they cannot be read."""
+    """Return the spool folder from the settings, or the default one if the settings cannot be read."""
     try:
         return layout.at(load(AgentSettings, "agent", file=layout.at(layout.settings), environment={}).dir)
     except (EdgewaterError, OSError, ValueError):
@@ -37,7 +38,7 @@ def _managed(layout: Layout) -> bool:
 
 
 def stop(layout: Layout, spool: Path) -> None:
-    """Stop it. StopError while some other process has the spool open."""
+    """Stop the agent's service. Raise StopError if some other process still has the spool open."""
     if _managed(layout):
         call(*layout.systemctl.split(), "stop", layout.unit.name)
     if not (spool / LOCK_NAME).exists():
@@ -46,19 +47,19 @@ def stop(layout: Layout, spool: Path) -> None:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        raise StopError(f"an agent still runs with the spool {spool}; end that process first") from None
+        raise StopError(f"an agent still runs with the spool {spool}; stop that process first") from None
     finally:
         os.close(descriptor)
 
 
 def start_again(layout: Layout) -> None:
-    """After a removal that was not wanted in the end."""
+    """Start the service again after a cancelled uninstallation."""
     if _managed(layout):
         call(*layout.systemctl.split(), "start", "--no-block", layout.unit.name)
 
 
 def unsent(spool: Path) -> tuple[int, int]:
-    """(batches, rows) that only this device has."""
+    """Return the number of batches and rows that exist only on this device."""
     if not (spool / FILE_NAME).is_file():
         return 0, 0
     epochs = read_spool(spool).epochs
@@ -66,18 +67,18 @@ def unsent(spool: Path) -> tuple[int, int]:
 
 
 def ask(batches: int, rows: int, *, terminal: bool, answer: Callable[[str], str] = input) -> None:
-    """A yes for deleting what was not sent; StopError without one."""
-    waits = f"{rows:,} rows in {batches:,} batches were not sent yet, and only this device has them"
-    if terminal and answer(f"{waits}. Delete them? Write yes: ").strip().lower() == "yes":
+    """Ask the user to confirm that the unsent rows may be deleted. Raise StopError unless the answer is yes."""
+    warning = f"{rows:,} rows in {batches:,} batches were not sent yet, and only this device has them"
+    if terminal and answer(f"{warning}. Delete them? Type yes: ").strip().lower() == "yes":
         return
     raise StopError(
-        f"{waits}; nothing was removed. Let the agent send them (`edgewater agent doctor` says what hinders "
-        "it), or add --keep-data, or --discard to delete them"
+        f"{warning}; nothing was removed. Let the agent send them (`edgewater agent doctor` shows why it "
+        "cannot), or add --keep-data, or --discard to delete them"
     )
 
 
 def removal_steps(layout: Layout, spool: Path, *, keep_data: bool) -> Iterator[Step]:
-    """In order; the agent does not run any more."""
+    """Yield the removal steps in order. The agent must be stopped before they run."""
     at = layout.at
     yield Step(f"remove the unit, {at(layout.unit)}", lambda: _remove_unit(layout))
     yield Step(

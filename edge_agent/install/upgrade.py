@@ -1,9 +1,13 @@
-"""`edgewater agent upgrade`: another version beside the one in use, on trial, and back by itself when it does not work.
+"""Install a new version next to the current one and start it on trial (`edgewater agent upgrade`).
 
-    placed -> imported, spool format looked at -> trial.json -> restart -> (launch.py decides) -> passed or failed
+    install -> check that it imports, compare spool formats -> write trial.json -> restart -> passed or failed
 
-**Delivery**: each state is on the disk before what it allows; cut off anywhere, the next start uses a whole version,
-and the next `upgrade` begins anew. **Bounds**: the present version and the one before are kept, others are deleted.
+`launch.py` decides the trial and rolls back automatically if the new version does not work.
+
+Guarantees: each state is written to disk before the action that depends on it. After an interruption at any point, the
+next start uses a complete version, and the next `upgrade` starts over.
+
+Limits: starting a trial deletes all versions except the current and the new one.
 """
 
 from __future__ import annotations
@@ -29,28 +33,36 @@ from .steps import call, systemd_runs
 
 __all__ = ["program_to", "upgrade"]
 
-# Each version asks this of older and newer ones: these two modules stay where they are.
+# Every version runs this code in older and newer versions, so these two modules must never move.
 _SPOOL_FORMAT = "import edge_agent.agent; from edge_agent.spool_file import VERSION; print(VERSION)"
 _POLL_S = 0.5
 _GRACE_S = 60.0
-"""For starts, beside the trial itself."""
+"""The time allowed for each start, in addition to the trial itself."""
 
 
 @contextmanager
-def program_to(source: str, present: Path) -> Iterator[Program]:
-    """The program that `--to` names: a bundle, a wheel (its libraries are those of the version in `present`), a version
-    to be fetched by pip, or nothing: the one that runs this command."""
+def program_to(source: str, current: Path) -> Iterator[Program]:
+    """Provide the program files that `--to` refers to.
+
+    `source` is a bundle, a wheel, a version for pip to download, or "" for the program that runs this command. A wheel
+    gets its dependencies from the version installed in `current`.
+    """
     if not source:
         yield running_program()
         return
     with TemporaryDirectory(prefix="edgewater-upgrade-") as name:
-        folder, path = Path(name), Path(source)
+        folder = Path(name)
+        path = Path(source)
         try:
             if path.suffix == ".whl" and path.is_file():
                 open_bundle.unpack_wheel(path, folder)
-                packages = next(present.glob("lib/python3*/site-packages"))
-                others = [part for part in metadata.distributions(path=[str(packages)]) if part.name != "edgewater"]
-                yield Program([*metadata.distributions(path=[name]), *others])
+                packages = next(current.glob("lib/python3*/site-packages"))
+                dependencies = [
+                    distribution
+                    for distribution in metadata.distributions(path=[str(packages)])
+                    if distribution.name != "edgewater"
+                ]
+                yield Program([*metadata.distributions(path=[name]), *dependencies])
             elif path.is_file():
                 open_bundle.unpack(path, folder, THIS_PYTHON)
                 yield unpacked_program(folder)
@@ -82,8 +94,8 @@ def _fetch(version: str, folder: Path) -> None:
 
 
 def spool_format(version: Path) -> int:
-    """The newest format of spools that an installed version opens. StopError: it does not even load."""
-    done = subprocess.run(
+    """Return the newest spool format that an installed version can open. Raise StopError if it fails to import."""
+    result = subprocess.run(
         [version / "bin" / "python3", "-c", _SPOOL_FORMAT],
         cwd="/",
         capture_output=True,
@@ -91,36 +103,40 @@ def spool_format(version: Path) -> int:
         check=False,
         env={name: value for name, value in os.environ.items() if not name.startswith("PYTHON")},
     )
-    if done.returncode != 0 or not done.stdout.strip().isdecimal():
-        said = done.stderr.strip().rpartition("\n")[2]
-        raise StopError(f"version {version.name} does not load here: {said}; nothing was changed")
-    return int(done.stdout)
+    if result.returncode != 0 or not result.stdout.strip().isdecimal():
+        last_error_line = result.stderr.strip().rpartition("\n")[2]
+        raise StopError(f"version {version.name} does not load here: {last_error_line}; nothing was changed")
+    return int(result.stdout)
 
 
-def upgrade(layout: Layout, program: Program, python: Path, *, trial_s: float, way_back: bool) -> int:
-    """All steps; 0 when the new version runs (or will be tried at the next start), 1 when the old one had to return."""
+def upgrade(layout: Layout, program: Program, python: Path, *, trial_s: float, rollback: bool) -> int:
+    """Upgrade to `program`, and return 0 once it works or is set up for the next start.
+
+    With `rollback` false, switch to it without a trial. Raise StopError if the upgrade is rejected or rolled back.
+    """
     folder = layout.at(layout.program)
-    present = os.readlink(folder / launch.CURRENT)
-    if program.version == present:
-        print(f"version {present} is in use already; `edgewater agent install` repairs it")
+    current = os.readlink(folder / launch.CURRENT)
+    if program.version == current:
+        print(f"version {current} is in use already; `edgewater agent install` repairs it")
         return 0
     if _settled(layout).get("state") == "trial":
         raise StopError("another version is on trial now; wait until it has passed or failed, and try again")
-    print(f"put version {program.version} beside {present}", flush=True)
+    print(f"put version {program.version} beside {current}", flush=True)
     new = place(program, folder, python)
-    before, after = spool_format(folder / present), spool_format(new)
-    if after > before and way_back:
+    current_format = spool_format(folder / current)
+    new_format = spool_format(new)
+    if new_format > current_format and rollback:
         raise StopError(
-            f"version {program.version} writes spools of format {after}, which {present} cannot open: there would be "
-            "no way back. Nothing was changed; add --no-way-back to go on all the same"
+            f"version {program.version} writes spools of format {new_format}, which {current} cannot open, so a "
+            "rollback would be impossible. Nothing was changed; add --no-rollback to upgrade anyway"
         )
-    if not way_back:
+    if not rollback:
         (folder / launch.TRIAL).unlink(missing_ok=True)
         launch.switch(folder, program.version)
         return _restart(layout, "it is used from the next start on")
     trial = {
         "id": secrets.token_hex(8),
-        "old": present,
+        "old": current,
         "new": program.version,
         "tries": 0,
         "state": "trial",
@@ -128,29 +144,29 @@ def upgrade(layout: Layout, program: Program, python: Path, *, trial_s: float, w
         "reason": "",
     }
     launch.write_json(folder / launch.TRIAL, trial)
-    _clean(folder, {present, program.version})
+    _clean(folder, {current, program.version})
     status = _restart(layout, "it is tried at the next start")
     return _wait(layout, trial_s, time.monotonic) if layout.root is None and systemd_runs() else status
 
 
-def _restart(layout: Layout, otherwise: str) -> int:
+def _restart(layout: Layout, message_without_systemd: str) -> int:
     if layout.root is None and systemd_runs():
         step = restart_step(layout)
         print(step.says, flush=True)
         step.act()
     else:
-        print(f"systemd does not run here: {otherwise}")
+        print(f"systemd does not run here: {message_without_systemd}")
     return 0
 
 
-def _clean(folder: Path, kept: set[str]) -> None:
+def _clean(folder: Path, versions_to_keep: set[str]) -> None:
     for path in folder.iterdir():
-        if (path / "pyvenv.cfg").is_file() and not path.is_symlink() and path.name not in kept:
+        if (path / "pyvenv.cfg").is_file() and not path.is_symlink() and path.name not in versions_to_keep:
             shutil.rmtree(path)
 
 
 def _settled(layout: Layout) -> dict[str, object]:
-    """The latest trial, with the verdict over it, which otherwise the next start takes over."""
+    """Return the latest trial. If it has a verdict, apply and store that now rather than at the next start."""
     folder = layout.at(layout.program)
     trial = launch.trial_of(folder)
     verdict = launch.verdict_of(layout.at(layout.state))
@@ -161,9 +177,9 @@ def _settled(layout: Layout) -> dict[str, object]:
 
 
 def _wait(layout: Layout, trial_s: float, clock: Callable[[], float]) -> int:
-    print(f"waiting until a bridge has answered it, at most {trial_s:g} s a start", flush=True)
-    end_s = clock() + launch.TRIES_MAX * (trial_s + _GRACE_S)
-    while clock() < end_s:
+    print(f"waiting until a bridge has answered it, at most {trial_s:g} s per start", flush=True)
+    deadline_s = clock() + launch.TRIES_MAX * (trial_s + _GRACE_S)
+    while clock() < deadline_s:
         trial = _settled(layout)
         if trial["state"] == "passed":
             print(f"version {trial['new']} works and is in use")
@@ -171,4 +187,4 @@ def _wait(layout: Layout, trial_s: float, clock: Callable[[], float]) -> int:
         if trial["state"] == "failed":
             raise StopError(f"version {trial['new']} did not work: {trial['reason']}; {trial['old']} is in use again")
         time.sleep(_POLL_S)
-    raise StopError(f"no verdict yet; `{layout.systemctl} status {layout.unit.name}` and the journal say more")
+    raise StopError(f"no verdict yet; `{layout.systemctl} status {layout.unit.name}` and the journal have details")

@@ -199,7 +199,7 @@ def test_a_bundle_installs_without_a_network(tmp_path: Path) -> None:
         done = subprocess.run(doctor, env=bare, capture_output=True, text=True, check=False)
         assert (done.returncode, bridge.hellos) == (1, 1), done.stdout + done.stderr
         assert "ok    bridge    it answers with acknowledgements" in done.stdout
-        assert "fail  agent     it does not run" in done.stdout
+        assert "fail  agent     not running" in done.stdout
         layout.run.mkdir()
         with PlayedSystemd(layout.unit, tmp_path) as service:
             service.start()

@@ -107,7 +107,7 @@ def test_a_file_lands_as_by_the_command_line(console: str, tmp_path: Path) -> No
     assert not list(Path(directory, "uploads").rglob("*.csv"))
     command = edgewater("import", file, "--dir", directory)
     again = run(command, check=True)
-    assert "all 50 rows are there, device attic" in again.stdout
+    assert "all 50 rows are already imported, device attic" in again.stdout
 
 
 @pytest.mark.story

@@ -79,13 +79,13 @@ def test_killed_at_any_moment_the_same_command_goes_on(up: Running, tmp_path: Pa
     until(lambda: reads(product, path), what="the file to be read")
     product.signal(signal.SIGINT)
     assert product.wait() == 130, product.tail()
-    assert "the same command goes on from there" in product.tail()
+    assert "run the same command to resume" in product.tail()
     assert product.start().wait(2 * DEADLINE_S) == 0, product.tail()
     assert in_lake(up, expected.total()) == expected
 
     expected += write(path, range(ROWS, ROWS + 1_000))
     assert product.start().wait() == 0, product.tail()
-    assert "the 60,000 rows before them are there" in product.tail()
+    assert "the 60,000 rows before them were already imported" in product.tail()
     assert in_lake(up, expected.total()) == expected
     assert product.start().wait() == 0, product.tail()
-    assert "all 61,000 rows are there" in product.tail()
+    assert "all 61,000 rows are already imported" in product.tail()

@@ -135,7 +135,7 @@ def test_a_file_arrives_once(tmp_path: Path, embedded_mqtt: Any, responder: Ackn
     assert in_order(responder.accepted) == expected
     assert letters(responder.accepted) == len(BAD)
     text = command.tail()
-    assert "readings: level, flow; left out (no numbers, or not chosen): device" in text
+    assert "readings: level, flow; left out (not numeric, or not selected): device" in text
     assert "data.csv:502: 1 cells; the header has 4" in text
     assert "data.csv:7002: level: 'abc' is no number" in text
     assert f"{ROWS - len(BAD):,} rows, {len(expected):,} readings, 3 dead letters, durable in the log" in text
@@ -238,7 +238,7 @@ def test_the_log_has_each_row_once(tmp_path: Path, services: Services) -> None:
 
 
 def test_ctrl_c_ends_at_once(tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger) -> None:
-    """SIGINT while it waits for the pace: status 130, and the same command goes on from there, at any speed."""
+    """SIGINT while it waits for the pace: status 130, and run the same command to resume, at any speed."""
     file = tmp_path / "data.csv"
     expected = of_one(write_csv(file, range(400)))
     # At this speed the next row is due long after the deadline.
@@ -248,7 +248,7 @@ def test_ctrl_c_ends_at_once(tmp_path: Path, embedded_mqtt: Any, responder: Ackn
     command.signal(signal.SIGINT)
     assert command.wait() == 130
     assert responder.rows < len(expected)
-    assert "the same command goes on from there" in command.tail()
+    assert "run the same command to resume" in command.tail()
     Command(tmp_path, embedded_mqtt.url, file, "--speed", "1000").ends()
     assert in_order(responder.accepted) == expected
 
@@ -265,7 +265,7 @@ def test_without_an_answer_it_gives_up(tmp_path: Path, embedded_mqtt: Any, which
     assert url in message
     assert "no progress for 5 s" in message
     assert ("no bridge answers there" if which == "no bridge" else "refused") in message
-    assert "the same command goes on from there" in message
+    assert "run the same command to resume" in message
     with Acknowledger(embedded_mqtt.port) as responder:
         Command(tmp_path, embedded_mqtt.url, file).ends()
         assert in_order(responder.accepted) == expected

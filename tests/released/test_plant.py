@@ -249,7 +249,7 @@ def test_up_continues_everything_in_the_folder_of_a_killed_release(plant: Path, 
         with (plant / "plant.csv").open("a") as file:
             file.write("2025-01-16T13:00:00,boiler-1,98\n")
         run(plant, "import", "plant.csv", "--device-column", "boiler")
-        assert "all 2 rows are there" in run(plant, "import", "valve.csv")
+        assert "all 2 rows are already imported" in run(plant, "import", "valve.csv")
         wait_for_rows(here, TEMPERATURES, [*HELD[:2], ("boiler-1", 98), HELD[2]])
         assert_jobs_continued(here)
         until(lambda: len(received(plant / "erp.jsonl")) >= 2, what="the second day's bills")

@@ -150,7 +150,7 @@ def test_a_stack_goes_on(release: Path, tmp_path: Path) -> None:
             )  # fmt: skip
 
         assert "was sent before" in sent("rooms.csv", "house")
-        assert "that waited from then are durable" in sent("attic.csv", "attic")
+        assert "left over from that run are now durable" in sent("attic.csv", "attic")
         run("shards", "move", "0-255", "--to", "2", "--dir", data)
         with (replay / "rooms.csv").open("a") as more:
             more.write("2024-03-01T08:08:00,hall,100.5,3\n")

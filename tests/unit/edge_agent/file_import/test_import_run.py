@@ -174,7 +174,7 @@ def test_readings_that_will_not_be_kept_are_told_by_their_table(site: Site, tmp_
     _, tally = site.run(path)
     assert (tally.readings, tally.expired) == (18, {"readings": 4})
     (told,) = expired_lines(tally.expired, {"readings": 30 * 86_400})
-    assert "4 of them are older than 30 days and will be taken out of the table readings" in told
+    assert "4 of them are older than 30 days and will be deleted from the table readings" in told
 
 
 def test_again_takes_a_finished_file_once_more(site: Site, tmp_path: Path) -> None:
@@ -213,7 +213,7 @@ def test_devices_whose_names_would_become_one_stay_two(tmp_path: Path) -> None:
 def test_one_import_at_a_time(tmp_path: Path) -> None:
     """The second says so."""
     store = Store(tmp_path)
-    with pytest.raises(StopError, match="another import is at work"):
+    with pytest.raises(StopError, match="another import is running"):
         Store(tmp_path)
     store.close()
 
@@ -235,8 +235,8 @@ def test_whenever_it_dies_each_row_arrives_once(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, rooms: int
 ) -> None:
     """Deaths around each kind of commit, the file growing meanwhile; more devices than connections."""
-    monkeypatch.setattr(import_run, "UNIT_ROWS", 7)
-    monkeypatch.setattr(import_run, "LANES_MAX", 2)
+    monkeypatch.setattr("edge_agent.file_import.import_run.UNIT_ROWS", 7)
+    monkeypatch.setattr("edge_agent.file_import.import_run.LANES_MAX", 2)
     generator = random.Random(seed)
     passes = [0]
 

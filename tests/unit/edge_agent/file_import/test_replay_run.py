@@ -13,7 +13,7 @@ from tests.kit.replay_world import Site
 
 def test_a_file_has_so_many_devices_and_not_one_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Those beyond the lanes come with further readings of the file."""
-    monkeypatch.setattr(replay_run, "LANES_MAX", 2)
+    monkeypatch.setattr("edge_agent.file_import.replay_run.LANES_MAX", 2)
     monkeypatch.setattr(replay_run, "DEVICES_MAX", 3)
     for devices in (4, 5):
         site = Site(tmp_path / str(devices), device_column="d", columns=("a",))

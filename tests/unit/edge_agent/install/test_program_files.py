@@ -27,7 +27,7 @@ def test_a_version_has_all_its_files_before_it_has_its_name(tmp_path: Path, monk
 
     monkeypatch.setattr(os, "sync", sync)
     monkeypatch.setattr(program_files, "python_version", lambda _: program_files.THIS_PYTHON)
-    monkeypatch.setattr(program_files, "_compile", lambda *_: None)
+    monkeypatch.setattr("edge_agent.install.program_files._compile", lambda *_: None)
     for _ in range(2):
         final = program_files.place(cast("Any", given), folder, Path(sys.executable))
         assert final == folder / "9"

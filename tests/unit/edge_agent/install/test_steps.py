@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -22,6 +23,7 @@ from edge_agent.install.steps import write_file
 from edge_agent.install.uninstall import ask, removal_steps, stop, unsent
 from edge_agent.install.upgrade import program_to
 from edge_agent.settings import AgentSettings
+from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.settings.loading import load
@@ -64,7 +66,7 @@ def test_a_dry_run_does_nothing(
         ({"token": "abc"}, "write mqtts://"),
         ({"mqtt": "mqtts://b", "identity": Path("/nowhere")}, "has no certificate.pem"),
         ({"mqtt": "mqtts://b", "identity": Path("/nowhere"), "token": "abc"}, "give one of them"),
-        ({"spool": Path("spool")}, "no absolute path"),
+        ({"spool": Path("spool")}, "not an absolute path"),
         ({"functions": (Path("/nowhere.py"),)}, "nowhere.py"),
     ],
 )
@@ -84,6 +86,29 @@ def test_the_settings_are_what_the_agent_reads(wanted: Wanted, layout: Layout, t
     found = load(AgentSettings, "agent", file=tmp_path / "agent.toml", environment={})
     assert (found.device, found.mqtt, found.dir) == ("pump-7", odd.mqtt, layout.spool)
     assert found.flush_interval_s == found.spool_commit_interval_s == 10
+
+
+def test_generated_settings_name_the_defaults_that_apply_once_the_overrides_are_removed(
+    wanted: Wanted, layout: Layout, tmp_path: Path
+) -> None:
+    text = settings_text(wanted, layout)
+    comments = "\n".join(line for line in text.splitlines() if line.startswith("#"))
+    named_defaults = {name: float(value) for name, value in re.findall(r"(\w+) = (\d+(?:\.\d+)?)", comments)}
+    assert named_defaults.keys() == {"flush_interval_s", "spool_commit_interval_s"}
+
+    file = tmp_path / "agent.toml"
+    file.write_text(text)
+    installed = load(AgentSettings, "agent", file=file, environment={})
+    assert f"the last {installed.flush_interval_s + installed.spool_commit_interval_s:g} s of rows" in comments
+
+    file.write_text("\n".join(line for line in text.splitlines() if not line.startswith(tuple(named_defaults))))
+    without_overrides = load(AgentSettings, "agent", file=file, environment={})
+    assert {name: getattr(without_overrides, name) for name in named_defaults} == named_defaults
+
+
+@pytest.mark.parametrize(("flags", "expected"), [([], False), (["--no-rollback"], True), (["--no-way-back"], True)])
+def test_upgrade_accepts_no_rollback_and_its_former_name(flags: list[str], expected: bool) -> None:
+    assert command_parser("agent").parse_args(["upgrade", *flags]).no_rollback is expected
 
 
 def test_what_a_person_wrote_is_kept(wanted: Wanted, layout: Layout) -> None:
@@ -106,7 +131,7 @@ def test_an_installation_that_was_cut_off_is_completed(
     def placed(program: Program, folder: Path, _python: Path) -> None:
         (folder / program.version / "bin").mkdir(parents=True, exist_ok=True)
 
-    monkeypatch.setattr(install, "place", placed)
+    monkeypatch.setattr(install, place.__name__, placed)
     found = []
     for cut in range(6):
         home = tmp_path / f"home-{cut}"
@@ -172,7 +197,7 @@ class TestProgram:
             with zipfile.ZipFile(folder / name, "w") as paho:
                 paho.writestr("paho/__init__.py", "other = True")
 
-        monkeypatch.setattr(bundle_module, "_download", download)
+        monkeypatch.setattr("edge_agent.install.bundle._download", download)
         made = make_bundle(running_program(), PLATFORM, (THIS_PYTHON, "3.99"), tmp_path)
         for python, other in ((THIS_PYTHON, False), ("3.99", True)):
             (tmp_path / python).mkdir()

@@ -95,14 +95,14 @@ def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
     folder = tmp_path / "spool"
     open_spool(folder).close()
     assert main(["agent", "spool", "--dir", str(folder)]) == 0
-    assert "nothing waits" in capsys.readouterr().out
+    assert "no backlog" in capsys.readouterr().out
     spool = open_spool(folder, settings=SpoolSettings(bytes_max=2_000, policy="drop-oldest", compress=False))
     accepted(spool, *(batch(float(number), rows=2) for number in range(8)))
     assert main(["agent", "spool", "--dir", str(folder)]) == 0
     text = capsys.readouterr().out
-    assert "device pump-7: these wait" in text
+    assert "device pump-7: has a backlog" in text
     assert "readings:" in text
-    assert "will never come: dropped" in text
+    assert "will never be sent: dropped" in text
     assert "measured 2023-11-14 22:13:20 UTC" in text
     assert main(["agent", "spool", "--dir", str(tmp_path), "--json"]) == 0
     (found,) = json.loads(capsys.readouterr().out)["spools"]
@@ -120,5 +120,5 @@ def test_the_spool_of_up_is_found(
     monkeypatch.chdir(tmp_path)
     open_spool(tmp_path / "edgewater-data" / "agent").close()
     assert main(["agent", "spool"]) == 0
-    assert "spool edgewater-data/agent of device pump-7: nothing waits" in capsys.readouterr().out
+    assert "spool edgewater-data/agent of device pump-7: no backlog" in capsys.readouterr().out
     assert main(["agent", "spool", "--dir", "none"]) == 1
