@@ -1,1 +1,1 @@
-"""Certificates for devices and services: the CA that issues them, and its server; docs/security.md."""
+"""The certificate authority (CA) for devices and services, and its HTTPS server. See docs/security.md."""

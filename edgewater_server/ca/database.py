@@ -1,8 +1,10 @@
-"""What a CA remembers: one SQLite file with its keys, certificates, tokens and the folders it looks after.
+"""Store a CA's keys, certificates, tokens and managed folders in one SQLite file.
 
-**Delivery**: each change is one synced transaction (`with store.change()`), so a certificate is known before anybody
-has it. The commands and the server use the file at the same time. **Bounds**: what has expired for KEPT_S is deleted;
-a change waits at most BUSY_S for another process.
+Guarantees: each change is one synced transaction (`with store.transaction()`), so a certificate is recorded before it
+is handed out. The commands and the server can use the file at the same time.
+
+Limits: certificates and tokens are deleted EXPIRED_RETENTION_S after they expire. A transaction waits at most
+BUSY_TIMEOUT_S for another process.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ BUSY_S = 10.0
 KEPT_S = 30 * 24 * 3600
 _VERSION = 1
 _SQLITE_MIN = (3, 35)
-"""For RETURNING."""
+"""The first SQLite version that supports RETURNING."""
 _SCHEMA = """
 CREATE TABLE settings (name TEXT PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE authorities (number INTEGER PRIMARY KEY AUTOINCREMENT, key TEXT, certificate TEXT, until_s INTEGER);
@@ -44,10 +46,10 @@ _CERTIFICATE = "name, serial, authority, learned, from_s, until_s, revoked_s, re
 
 
 class Store:
-    """The file in `directory`; any thread may use it."""
+    """The CA's database in `directory`. It is thread-safe."""
 
     def __init__(self, directory: Path, *, create: bool = False) -> None:
-        """StopError when there is none, or with `create` when there is one already."""
+        """Raise StopError if the database is missing or, with `create`, if it already exists."""
         path = directory / DATABASE
         if sqlite3.sqlite_version_info < _SQLITE_MIN:
             raise StopError(
@@ -56,7 +58,7 @@ class Store:
             )
         if create:
             try:
-                # Before SQLite opens it: nobody else may read it, nor its journal, which gets the same mode.
+                # Create the file with mode 0600 before SQLite opens it. Its journal inherits that mode.
                 os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
             except FileExistsError:
                 raise StopError(f"there is a CA in {directory} already; `edgewater ca list` shows it") from None
@@ -76,13 +78,12 @@ class Store:
             raise StopError(f"{path} has version {version}, this release knows {_VERSION}; upgrade Edgewater")
 
     def close(self) -> None:
-        """Nothing after it."""
         with self._lock:
             self._connection.close()
 
     @contextmanager
     def change(self) -> Iterator[None]:
-        """All that is read and written in the block is one transaction."""
+        """Run the block's reads and writes in one transaction."""
         with self._lock:
             self._connection.execute("BEGIN IMMEDIATE")
             try:
@@ -93,59 +94,59 @@ class Store:
             self._connection.execute("COMMIT")
 
     def rows(self, sql: str, *values: object) -> list[tuple[Any, ...]]:
-        """What one statement finds, or changes."""
+        """Execute one statement and return its rows."""
         with self._lock:
             return self._connection.execute(sql, values).fetchall()
 
     # Settings
 
     def setting(self, name: str) -> Any:
-        """Its value; None when it was never set."""
-        found = self.rows("SELECT value FROM settings WHERE name = ?", name)
-        return found[0][0] if found else None
+        """Return a setting's value, or None if it was never set."""
+        rows = self.rows("SELECT value FROM settings WHERE name = ?", name)
+        return rows[0][0] if rows else None
 
     def keep(self, **settings: object) -> None:
-        """Set some."""
         for name, value in settings.items():
             self.rows("INSERT OR REPLACE INTO settings VALUES (?, ?)", name, value)
 
     # Certificates
 
     def certificates(self, name: str | None = None) -> list[Certificate]:
-        """All, or those of `name`, in order of their making."""
+        """Return all certificates, or those of `name`, oldest first."""
         return self._certificates("? IS NULL OR name = ?", name, name)
 
     def certificate(self, serial: str) -> Certificate | None:
-        """One by its serial number."""
+        """Return the certificate with this serial number, if any."""
         return next(iter(self._certificates("serial = ?", serial)), None)
 
     def newest(self, name: str, key: bytes) -> Certificate | None:
-        """The latest for this holder's key."""
+        """Return the latest certificate for this name and key, if any."""
         return next(reversed(self._certificates("name = ? AND key = ?", name, key)), None)
 
     def _certificates(self, where: str, *values: object) -> list[Certificate]:
-        found = self.rows(f"SELECT {_CERTIFICATE} FROM certificates WHERE {where} ORDER BY id", *values)  # noqa: S608 - ours
-        return [Certificate(*row) for row in found]
+        rows = self.rows(f"SELECT {_CERTIFICATE} FROM certificates WHERE {where} ORDER BY id", *values)  # noqa: S608 - constants
+        return [Certificate(*row) for row in rows]
 
     def add(self, certificate: Certificate, key: bytes, pem: str) -> None:
-        """Remember one."""
-        one = certificate
         self.rows(
             "INSERT INTO certificates (name, serial, authority, learned, from_s, until_s, key, pem) "
             "VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
-            one.name,
-            one.serial,
-            one.authority,
-            one.learned,
-            one.from_s,
-            one.until_s,
+            certificate.name,
+            certificate.serial,
+            certificate.authority,
+            certificate.learned,
+            certificate.from_s,
+            certificate.until_s,
             key,
             pem,
         )
 
     def replaced_by(self, serial: str, name: str, key: bytes | None) -> None:
-        """The holder of this one has no use for its older ones. Several servers may be one service, each with its own
-        `key`; a device is one, whatever keys it had (None)."""
+        """Mark the certificates of `name` that are older than `serial` as replaced.
+
+        Several servers can share a service name, so pass a service's `key` to affect only that server. A device is a
+        single machine whatever keys it has had, so pass None.
+        """
         self.rows(
             "UPDATE certificates SET replaced = 1 WHERE name = ? AND NOT replaced AND (? IS NULL OR key = ?) "
             "AND id < (SELECT id FROM certificates WHERE serial = ?)",
@@ -156,10 +157,10 @@ class Store:
         )
 
     def pem(self, serial: str) -> str:
-        """The certificate itself."""
+        """Return the certificate with this serial number as PEM."""
         return str(self.rows("SELECT pem FROM certificates WHERE serial = ?", serial)[0][0])
 
     def forget_old(self, now_s: int) -> None:
-        """Delete what is of no use to anybody any more."""
+        """Delete the certificates and tokens that expired more than EXPIRED_RETENTION_S ago."""
         self.rows("DELETE FROM certificates WHERE until_s < ?", now_s - KEPT_S)
         self.rows("DELETE FROM tokens WHERE until_s < ?", now_s - KEPT_S)

@@ -1,11 +1,13 @@
-"""The CA's server: HTTPS from the standard library, for who has a token or a certificate.
+"""Serve the CA over HTTPS to clients that have a token or a certificate, using only the standard library.
 
-Messages are in `edgewater/tls/enrollment_messages.py`. An anonymous client's words are parsed as far as the token's
-secret; only who has a right one is heard further. A certificate is asked for in the handshake, and OpenSSL checks it.
+The messages are defined in `edgewater/tls/enrollment_messages.py`. An anonymous client's signing request is parsed only
+after its token has been verified. A client certificate is requested during the TLS handshake and verified by OpenSSL.
 
-**Delivery**: what is answered was committed; an answer that is lost can be asked for again. **Bounds**: one request a
-connection, of REQUEST_BYTES_MAX and its headers, whole within `request_timeout_s` from the first byte of the handshake
-to the last of the answer; `connections_max` threads; `wrong_tokens_max`.
+Guarantees: a response is sent only after it has been committed, and a request whose response was lost can be repeated.
+
+Limits: a connection carries one request of at most REQUEST_BYTES_MAX plus headers. It must finish within
+`request_timeout_s`, from the start of the handshake to the end of the response. There are at most `connections_max`
+threads, and `wrong_tokens_max` limits failed attempts.
 """
 
 from __future__ import annotations
@@ -38,14 +40,14 @@ log = logging.getLogger("edgewater.ca")
 
 
 class Server(socketserver.ThreadingTCPServer):
-    """Listens from the start; `serve_forever` and `shutdown` are the standard library's."""
+    """The HTTPS server. It listens once constructed; use the inherited `serve_forever` and `shutdown`."""
 
     daemon_threads = True
     allow_reuse_address = True
     request_queue_size = 64
 
     def __init__(self, authority: Authority, identity: ServerIdentity, settings: CaSettings) -> None:
-        """OSError when it cannot listen."""
+        """Raise OSError if the port cannot be bound."""
         self.authority = authority
         self.settings = settings
         self.attempts = Attempts(settings.wrong_tokens_max)
@@ -56,87 +58,89 @@ class Server(socketserver.ThreadingTCPServer):
 
     @property
     def port(self) -> int:
-        """Where it listens."""
         return int(self.server_address[1])
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        """One thread a connection, while there is room."""
+        """Start a thread for the connection, or close it if `connections_max` are already open."""
         if not self._room.acquire(blocking=False):
             self.shutdown_request(request)
             return
         super().process_request(request, client_address)
 
     def process_request_thread(self, request: Any, client_address: Any) -> None:
-        """Of that thread."""
+        """Handle the connection, then release its slot."""
         try:
             super().process_request_thread(request, client_address)
         finally:
             self._room.release()
 
     def finish_request(self, request: Any, client_address: Any) -> None:
-        """Shake hands, hear one request, answer."""
+        """Perform the TLS handshake and handle one request."""
         deadline_s = time.monotonic() + self.settings.request_timeout_s
         request.settimeout(self.settings.request_timeout_s)
         with self._identity.context().wrap_socket(request, server_side=True) as connection:
             _Request(connection, client_address, self, deadline_s)
 
-    def handle_error(self, request: Any, client_address: Any) -> None:  # noqa: ARG002 - as it is called
-        """Called where an error is handled: what a client does wrong is no fault of ours."""
+    def handle_error(self, request: Any, client_address: Any) -> None:  # noqa: ARG002 - overrides socketserver
+        """Log the current exception at debug level only, because a misbehaving client is not a server error."""
         log.debug("the connection of %s ended: %r", client_address[0], sys.exception())
 
 
 class _Bounded(io.RawIOBase):
-    """What a client sends, up to a number of bytes and a moment."""
+    """Reads from a connection up to a byte limit and a deadline."""
 
     def __init__(self, connection: ssl.SSLSocket, deadline_s: float, bytes_max: int) -> None:
-        self._connection, self._deadline_s, self._left = connection, deadline_s, bytes_max
+        self._connection = connection
+        self._deadline_s = deadline_s
+        self._left = bytes_max
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        left_s = self._deadline_s - time.monotonic()
-        if left_s <= 0:
+        remaining_s = self._deadline_s - time.monotonic()
+        if remaining_s <= 0:
             raise TimeoutError("the request took too long")
-        self._connection.settimeout(left_s)
+        self._connection.settimeout(remaining_s)
         count = self._connection.recv_into(memoryview(buffer)[: self._left]) if self._left else 0
         self._left -= count
         return count
 
 
 class _Request(BaseHTTPRequestHandler):
-    """One request; the standard library reads its first line and headers."""
+    """Handles one request. The base class parses the request line and the headers."""
 
     server: Server
-    server_version, sys_version = "edgewater", ""
+    server_version = "edgewater"
+    sys_version = ""
 
     def __init__(self, connection: ssl.SSLSocket, address: Any, server: Server, deadline_s: float = 0.0) -> None:
         self._deadline_s = deadline_s
         super().__init__(connection, address, server)
 
     def setup(self) -> None:
-        """With bounds on what is read and written."""
+        """Limit what is read, and buffer the response."""
         self.connection = self.request
         self.rfile = io.BufferedReader(_Bounded(self.request, self._deadline_s, REQUEST_BYTES_MAX + _HEADER_BYTES_MAX))
         self.wfile = io.BytesIO()
 
     def finish(self) -> None:
-        """Send the answer within what is left of the time."""
+        """Send the buffered response within the remaining time."""
         self.request.settimeout(max(0.01, self._deadline_s - time.monotonic()))
         self.request.sendall(self.wfile.getvalue())  # type: ignore[attr-defined]  # the BytesIO from above
 
     def log_message(self, format: str, *arguments: Any) -> None:
-        """Nothing of what anonymous clients say goes into the log."""
+        """Log nothing, so that anonymous clients cannot write to the service log."""
 
     def do_GET(self) -> None:
-        """Whom to trust."""
+        """Return the trusted CA certificates."""
         if self.path != "/authorities":
             self.send_error(HTTPStatus.NOT_FOUND)
             return
         self._answer(HTTPStatus.OK, Granted("", self.server.authority.authorities, ""))
 
     def do_POST(self) -> None:
-        """Enrol, or renew."""
+        """Handle an enrollment or renewal request."""
         actions = {"/enrol": self._enrol, "/renew": self._renew}
         if self.path not in actions:
             self.send_error(HTTPStatus.NOT_FOUND)
@@ -156,29 +160,31 @@ class _Request(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.INTERNAL_SERVER_ERROR, "the CA failed; its log says why")
 
     def _enrol(self, body: bytes) -> Granted:
-        address, now_s = str(self.client_address[0]), time.monotonic()
-        attempts, authority = self.server.attempts, self.server.authority
+        address = str(self.client_address[0])
+        now_s = time.monotonic()
+        attempts = self.server.attempts
+        authority = self.server.authority
         if not attempts.allowed(address, now_s):
             raise RejectError("too many wrong tokens came from this address; wait a minute")
         try:
-            asked = decode(body, Enrol)
-            if authority.knows(asked.secret):
-                return authority.enrol(asked.secret, asked.request, int(time.time()), asked.name)
+            message = decode(body, Enrol)
+            if authority.knows(message.secret):
+                return authority.enrol(message.secret, message.request, int(time.time()), message.name)
         except DecodeError as error:
             attempts.failed(address, now_s)
             raise RejectError(str(error)) from None
         attempts.failed(address, now_s)
-        log.warning("%s came with a token that is not known here", address)
+        log.warning("%s presented an unknown token", address)
         raise RejectError("this token is not known here; make one with `edgewater enroll NAME`")
 
     def _renew(self, body: bytes) -> Granted:
         certificate = self.connection.getpeercert(binary_form=True)
         if certificate is None:
-            raise RejectError("show the certificate that is to be renewed")
+            raise RejectError("present the certificate that is to be renewed")
         return self.server.authority.renew(certificate, decode(body, Renew).trusts, int(time.time()))
 
     def send_error(self, code: int, message: str | None = None, explain: str | None = None) -> None:
-        """As one of our messages."""
+        """Send the error as a JSON message instead of an HTML page."""
         self._answer(code, Refused(message or explain or HTTPStatus(code).phrase))
 
     def _answer(self, status: int, message: Granted | Refused) -> None:

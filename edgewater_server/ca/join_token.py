@@ -1,4 +1,4 @@
-"""The line that brings further machines to a stack, each under its own name."""
+"""Build the command line with which other machines join a stack, each under its own name."""
 
 from __future__ import annotations
 
@@ -14,12 +14,15 @@ LINE_LIFE_S = 24 * 3600
 
 
 def invitation(authority: Authority, life_s: int, now_s: int) -> str:
-    """The command for the other machines, with a new token; SettingsError where nobody said yet where the broker is."""
-    url, place = authority.store.setting("url"), authority.store.setting("mqtt")
-    if not url or not place:
+    """Return the command to run on other machines, with a new token for any device.
+
+    Raise SettingsError if the addresses of the CA and the broker have not been recorded yet.
+    """
+    url, broker_address = authority.store.setting("url"), authority.store.setting("mqtt")
+    if not url or not broker_address:
         raise SettingsError(
             "no broker for other machines runs beside this CA; `edgewater up --host 0.0.0.0` starts one and prints the "
-            "line. For a token of one device: edgewater enroll NAME"
+            "line. For a single device's token: edgewater enroll NAME"
         )
     token = authority.token(ANY_DEVICE, (), url, life_s, now_s)
-    return f"edgewater agent run boiler.py --join {Joining(parse_mqtt_url(f'mqtts://{place}'), token).text()}"
+    return f"edgewater agent run boiler.py --join {Joining(parse_mqtt_url(f'mqtts://{broker_address}'), token).text()}"

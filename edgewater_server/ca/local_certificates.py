@@ -1,10 +1,13 @@
-"""Folders with key and certificate on the CA's own machine: made without the network, and kept fresh by `ca serve`.
+"""Issue certificates directly into folders on the CA's own machine, and keep them up to date.
 
-A folder is remembered with its name and hosts, and with the command that makes its service read it anew, as Mosquitto
-does on SIGHUP. Then `ca serve`, `ca revoke` and `ca rotate` bring it new CAs, revocations and certificates.
+The CA records each folder with its name, its hosts and a command that makes its service reload it (Mosquitto, for
+example, reloads on SIGHUP). `ca serve`, `ca revoke` and `ca rotate` then update the folder's CA certificates,
+revocation lists and certificate.
 
-**Delivery**: files are replaced one by one, each whole (`edgewater/tls/identity_files.py`); a reload that
-fails is repeated at the next look. **Bounds**: a reload command has RELOAD_S.
+Guarantees: each file is replaced atomically, one at a time (see `edgewater/tls/identity_files.py`). A failed reload is
+retried at the next refresh.
+
+Limits: a reload command times out after RELOAD_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -36,14 +39,14 @@ log = logging.getLogger("edgewater.ca")
 
 
 class Folders:
-    """Those that a CA looks after."""
+    """The local certificate folders that a CA manages."""
 
     def __init__(self, authority: Authority) -> None:
         self._authority = authority
         self._store = authority.store
 
     def issue(self, name: str, hosts: Sequence[str], folder: Path, reload: str, now_s: int) -> None:
-        """Put a key and a certificate of `name` into `folder`, and remember it. Its key stays when there is one."""
+        """Write a key and a certificate for `name` into `folder`, and record the folder. An existing key is kept."""
         check_identity(name)
         hosts = checked_hosts(hosts)
         folder = folder.absolute()
@@ -59,48 +62,48 @@ class Folders:
             replace_file(folder / file, text)
 
     def hosts(self, folder: Path) -> list[str]:
-        """Those that the certificate in `folder` names; none where it was not issued into it."""
-        found = self._store.rows("SELECT hosts FROM folders WHERE path = ?", str(folder.absolute()))
-        return json.loads(found[0][0]) if found and (folder / CERTIFICATE).exists() else []
+        """Return the hosts of the certificate in `folder`, or [] if this CA has not issued one into it."""
+        rows = self._store.rows("SELECT hosts FROM folders WHERE path = ?", str(folder.absolute()))
+        return json.loads(rows[0][0]) if rows and (folder / CERTIFICATE).exists() else []
 
     def refresh(self, now_s: int) -> list[str]:
-        """Bring each folder what is new; what went wrong, for people."""
+        """Update all folders, and return an error message for each one that failed."""
         problems = []
         for path, reload, stale in self._store.rows("SELECT path, reload, stale FROM folders ORDER BY path"):
             try:
                 self._refresh(Path(path), reload, now_s, stale=bool(stale))
             except (EdgewaterError, OSError, ValueError) as error:
-                problems.append(f"the certificate in {path} is not fresh: {error}")
+                problems.append(f"the certificate in {path} could not be refreshed: {error}")
         return problems
 
     def _refresh(self, folder: Path, reload: str, now_s: int, *, stale: bool) -> None:
         if not folder.exists():
-            log.warning("%s is gone; it is looked after no more", folder)
+            log.warning("%s no longer exists and will not be refreshed any more", folder)
             self._store.rows("DELETE FROM folders WHERE path = ?", str(folder))
             return
         certificate = ssl.PEM_cert_to_DER_cert((folder / CERTIFICATE).read_text("utf-8"))
-        # A service that has not read the folder anew does not know what is in it.
+        # Until the service has reloaded the folder, it does not count as trusting the CAs in it.
         trusts = b"" if stale else digest_of(_text(folder / AUTHORITIES))
-        new = self._new(folder, self._authority.renew(certificate, trusts, now_s))
-        if new:
-            # Noted first: a reload that a crash prevents is made up for.
+        changed = self._new(folder, self._authority.renew(certificate, trusts, now_s))
+        if changed:
+            # Mark the folder first, so that the reload still happens after a crash.
             self._store.rows("UPDATE folders SET stale = 1 WHERE path = ?", str(folder))
-            for name, text in new.items():
+            for name, text in changed.items():
                 replace_file(folder / name, text)
-        if new or stale:
+        if changed or stale:
             _reload(reload)
             self._store.rows("UPDATE folders SET stale = 0 WHERE path = ?", str(folder))
             self._refresh(folder, reload, now_s, stale=False)
 
     def _new(self, folder: Path, granted: Granted) -> dict[str, str]:
-        """The files that differ, in the order in which they are to be written."""
-        texts = {
+        """Return the new content of each file that has changed, in the order in which to write them."""
+        contents = {
             REVOKED: granted.revoked,
             AUTHORITIES: granted.authorities,
             RENEWAL: self._store.setting("url") or "",
             CERTIFICATE: granted.certificate,
         }
-        return {name: text for name, text in texts.items() if text and _text(folder / name) != text}
+        return {name: text for name, text in contents.items() if text and _text(folder / name) != text}
 
 
 def _text(path: Path) -> str:
@@ -108,11 +111,11 @@ def _text(path: Path) -> str:
 
 
 def _reload(command: str) -> None:
-    """RetryError when it fails."""
+    """Run the command, if there is one. Raise RetryError if it fails."""
     if not command:
         return
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             shlex.split(command),
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -122,13 +125,15 @@ def _reload(command: str) -> None:
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise RetryError(f"its reload command `{command}` failed: {error}") from None
-    if done.returncode != 0:
-        raise RetryError(f"its reload command `{command}` ended with {done.returncode}: {done.stderr.strip()[-500:]}")
+    if result.returncode != 0:
+        raise RetryError(
+            f"its reload command `{command}` exited with {result.returncode}: {result.stderr.strip()[-500:]}"
+        )
     log.info("reloaded: %s", command)
 
 
 def check_reload(command: str) -> str:
-    """`command`, if it can be cut into words; SettingsError otherwise."""
+    """Return `command` if it can be split into shell words. Raise SettingsError otherwise."""
     try:
         shlex.split(command)
     except ValueError as error:

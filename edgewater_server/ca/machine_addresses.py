@@ -1,6 +1,7 @@
-"""Under which addresses and names other machines reach this one, as the kernel and the system's settings say.
+"""List the addresses and host names under which other machines can reach this one.
 
-**Bounds**: of IPv4 one address of each network interface; nothing is asked of the network.
+Only the kernel and the system's settings are consulted, never the network. Each interface contributes at most one IPv4
+address.
 """
 
 from __future__ import annotations
@@ -18,43 +19,43 @@ from .subject_names import check_host
 __all__ = ["machine_addresses", "machine_names"]
 
 _ADDRESS_OF = 0x8915
-"""SIOCGIFADDR (netdevice(7))."""
+"""The ioctl that returns an interface's address. See netdevice(7)."""
 _ROUTES = Path("/proc/net/route")
 _ADDRESSES_6 = Path("/proc/net/if_inet6")
 _EVERYWHERE = "00"
-"""The scope of an IPv6 address that is good beyond its own cable."""
+"""The scope of an IPv6 address that is valid beyond its own link."""
 _INNER = ("docker", "br-", "veth", "virbr", "lxc", "cni", "podman", "tun", "tap", "wg", "tailscale")
-"""How interfaces begin that lead to this machine's own containers, or into another network."""
+"""Name prefixes of interfaces that lead to local containers or into a tunnel."""
 
 
 def machine_addresses(version: int = 4) -> list[str]:
-    """The most likely one first: that of the way out, then those of real networks."""
+    """Return this machine's addresses, physical interfaces before virtual ones. IPv4 starts with the default route."""
     return _addresses_6() if version == 6 else _addresses_4()
 
 
 def _addresses_6() -> list[str]:
     lines = _ADDRESSES_6.read_text("ascii").splitlines() if _ADDRESSES_6.exists() else []
-    found = [(line.split()[5].startswith(_INNER), line[:32]) for line in lines if line.split()[3] == _EVERYWHERE]
-    return [str(ipaddress.IPv6Address(int(digits, 16))) for _, digits in sorted(found)]
+    candidates = [(line.split()[5].startswith(_INNER), line[:32]) for line in lines if line.split()[3] == _EVERYWHERE]
+    return [str(ipaddress.IPv6Address(int(digits, 16))) for _, digits in sorted(candidates)]
 
 
 def _addresses_4() -> list[str]:
-    outward = _way_out()
-    found: dict[str, tuple[bool, bool]] = {}
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asked:
+    default_interface = _way_out()
+    ranks: dict[str, tuple[bool, bool]] = {}
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ioctl_socket:
         for _, name in socket.if_nameindex():
             try:
-                answer = fcntl.ioctl(asked.fileno(), _ADDRESS_OF, struct.pack("256s", name.encode()[:15]))
+                response = fcntl.ioctl(ioctl_socket.fileno(), _ADDRESS_OF, struct.pack("256s", name.encode()[:15]))
             except OSError:
-                continue  # it has none, or is gone
-            address = socket.inet_ntoa(answer[20:24])
+                continue  # The interface has no address or has disappeared.
+            address = socket.inet_ntoa(response[20:24])
             if not ipaddress.ip_address(address).is_loopback:
-                found.setdefault(address, (name != outward, name.startswith(_INNER)))
-    return sorted(found, key=lambda address: found[address])
+                ranks.setdefault(address, (name != default_interface, name.startswith(_INNER)))
+    return sorted(ranks, key=lambda address: ranks[address])
 
 
 def _way_out() -> str:
-    """The interface of the default route, or nothing."""
+    """Return the name of the default route's interface, or ""."""
     try:
         lines = _ROUTES.read_text("ascii").splitlines()[1:]
     except OSError:
@@ -64,9 +65,9 @@ def _way_out() -> str:
 
 
 def machine_names() -> list[str]:
-    """Those a certificate can have: the host's, also as neighbours find it (`NAME.local`)."""
+    """Return the hostname and its mDNS form (`NAME.local`), or [] if a certificate cannot contain them."""
     name = socket.gethostname()
     try:
-        return [check_host(one) for one in (name, *([] if "." in name else [f"{name}.local"]))]
+        return [check_host(host) for host in (name, *([] if "." in name else [f"{name}.local"]))]
     except RejectError:
         return []

@@ -1,9 +1,9 @@
-"""How often an address may come with a wrong token. Pure.
+"""Limit the rate of failed authentication attempts per client address.
 
-A secret of 160 bits cannot be guessed; this bounds what somebody who tries costs, in work and in lines of the log.
+A 160-bit secret cannot be guessed, so the purpose is to bound the work and log lines that an attacker causes.
 
-**Delivery**: forgotten with the process. **Bounds**: ADDRESSES_MAX addresses, the one that failed longest ago goes
-first; a window of WINDOW_S.
+Limits: failures are counted in memory, in windows of WINDOW_S. ADDRESSES_MAX addresses are tracked, and the one whose
+last failure is oldest is evicted first.
 """
 
 from __future__ import annotations
@@ -15,19 +15,18 @@ ADDRESSES_MAX = 10_000
 
 
 class Attempts:
-    """Counts wrong tokens by address; `now_s` is any clock that does not go back."""
+    """Counts failed attempts per address. `now_s` can come from any monotonic clock."""
 
     def __init__(self, failures_max: int) -> None:
         self._max = failures_max
         self._failures: dict[str, tuple[float, int]] = {}
 
     def allowed(self, address: str, now_s: float) -> bool:
-        """Whether it may try now."""
+        """Return True if `address` may make an attempt now."""
         since_s, count = self._failures.get(address, (now_s, 0))
         return count < self._max or now_s >= since_s + WINDOW_S
 
     def failed(self, address: str, now_s: float) -> None:
-        """It came with a wrong one."""
         since_s, count = self._failures.pop(address, (now_s, 0))
         if now_s >= since_s + WINDOW_S:
             since_s, count = now_s, 0

@@ -1,4 +1,4 @@
-"""What `edgewater ca list` and `rotate` say."""
+"""Build the output of `edgewater ca list` and `edgewater ca rotate`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _SOON_S = 90 * 24 * 3600
 
 
 def listed(authority: Authority, now_s: int) -> dict[str, Any]:
-    """CAs, certificates that hold, and open tokens; times in Unix seconds."""
+    """Return the CAs, active certificates, password users and unused tokens for JSON output, with Unix times."""
     signing = authority.store.setting("signing")
     trusted = authority.trusted
     return {
@@ -34,8 +34,13 @@ def listed(authority: Authority, now_s: int) -> dict[str, Any]:
         ],
         "next_rotation_step": next_step(trusted, signing).value,
         "certificates": [
-            {"name": one.name, "until": one.until_s, "authority": one.authority, "knows_authority": one.learned}
-            for one in authority.holders(now_s)
+            {
+                "name": certificate.name,
+                "until": certificate.until_s,
+                "authority": certificate.authority,
+                "knows_authority": certificate.learned,
+            }
+            for certificate in authority.holders(now_s)
         ],
         "passwords": sorted(read_sensors(authority.directory / PASSWORDS)),
         "tokens": [
@@ -48,17 +53,21 @@ def listed(authority: Authority, now_s: int) -> dict[str, Any]:
 
 
 def shown_list(document: dict[str, Any], now_s: float) -> str:
-    """The same for a terminal."""
+    """Format the result of `describe_ca` for a terminal."""
     lines = []
-    for one in document["authorities"]:
-        issues = "issues certificates" if one["issues"] else "is trusted"
-        soon = "; replace it: edgewater ca rotate" if one["until"] < now_s + _SOON_S else ""
-        lines.append(f"CA {one['number']} {issues}, until {moment(one['until'])}{soon}")
+    for entry in document["authorities"]:
+        role = "issues certificates" if entry["issues"] else "is trusted"
+        expiry_hint = "; replace it: edgewater ca rotate" if entry["until"] < now_s + _SOON_S else ""
+        lines.append(f"CA {entry['number']} {role}, until {moment(entry['until'])}{expiry_hint}")
     rows = [("NAME", "UNTIL", "CA")]
-    rows += [(one["name"], moment(one["until"]), str(one["authority"])) for one in document["certificates"]]
+    rows += [(entry["name"], moment(entry["until"]), str(entry["authority"])) for entry in document["certificates"]]
     rows += [
-        (one["name"], moment(one["until"]), "token, any device" if one["name"] == ANY_DEVICE else "token, not used yet")
-        for one in document["tokens"]
+        (
+            entry["name"],
+            moment(entry["until"]),
+            "token, any device" if entry["name"] == ANY_DEVICE else "token, not used yet",
+        )
+        for entry in document["tokens"]
     ]
     rows += [(name, "", "password") for name in document["passwords"]]
     lines += ["", *aligned(rows)]

@@ -1,10 +1,12 @@
-"""One CA takes over from another in three steps, each taken by a person with `edgewater ca rotate`. Pure.
+"""Decide the steps of a CA rotation. This module does no I/O.
 
-    announce   a second CA is made; everybody learns to trust both, certificates come from the first as before
-    switch     certificates come from the second; refused while somebody has not learned it
-    drop       the first is trusted no more; refused while certificates of it, or tokens that name it, are in use
+An operator replaces the CA in three steps, running `edgewater ca rotate` for each:
 
-Between two steps everything works for as long as one likes.
+    announce   A second CA is created. Clients learn to trust both, and the first still issues the certificates.
+    switch     The second CA issues the certificates. This is rejected while any client does not trust it yet.
+    drop       The first CA is no longer trusted. This is rejected while its certificates or tokens are in use.
+
+Everything keeps working between the steps, however long that takes.
 """
 
 from __future__ import annotations
@@ -16,12 +18,10 @@ from enum import Enum
 __all__ = ["Certificate", "Step", "in_use", "is_due", "next_step", "waits_for"]
 
 RENEWED_AT = 2 / 3
-"""Of a certificate's life: the rest is for a CA that is away, or a device that is off."""
+"""The fraction of its lifetime after which a certificate is renewed. The rest allows for an offline CA or device."""
 
 
 class Step(Enum):
-    """What `rotate` does next."""
-
     ANNOUNCE = "announce"
     SWITCH = "switch"
     DROP = "drop"
@@ -29,8 +29,10 @@ class Step(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """One that was issued, as far as decisions need it. `authority` and `learned` are numbers of CAs: who
-    signed it, and the newest that its holder trusts."""
+    """The facts about an issued certificate that renewal and rotation depend on.
+
+    `authority` is the number of the CA that signed it. `learned` is the number of the newest CA that its holder trusts.
+    """
 
     name: str
     serial: str
@@ -43,28 +45,32 @@ class Certificate:
 
 
 def is_due(certificate: Certificate, signing: int, now_s: float) -> bool:
-    """Whether its holder should get another one now."""
+    """Return True if the certificate is old enough to renew, or was not signed by the CA number `signing`."""
     life_s = certificate.until_s - certificate.from_s
     return certificate.authority != signing or now_s >= certificate.from_s + RENEWED_AT * life_s
 
 
 def in_use(certificates: Iterable[Certificate], now_s: float) -> list[Certificate]:
-    """Those that somebody may still come with."""
-    return [one for one in certificates if one.until_s > now_s and one.revoked_s is None and not one.replaced]
+    """Return the certificates that are not expired, revoked or replaced."""
+    return [
+        certificate
+        for certificate in certificates
+        if certificate.until_s > now_s and certificate.revoked_s is None and not certificate.replaced
+    ]
 
 
 def next_step(trusted: Sequence[int], signing: int) -> Step:
-    """`trusted` are the CAs in order of their making, `signing` is the one whose certificates are given out."""
+    """Return the next step. `trusted` lists the CAs, oldest first, and `signing` is the issuing one."""
     if len(trusted) == 1:
         return Step.ANNOUNCE
     return Step.SWITCH if signing == trusted[0] else Step.DROP
 
 
 def waits_for(step: Step, trusted: Sequence[int], certificates: Iterable[Certificate], now_s: float) -> list[str]:
-    """The names that would be cut off by this step now, sorted."""
-    used = in_use(certificates, now_s)
+    """Return the sorted names that this step would lock out if it were performed now."""
+    active = in_use(certificates, now_s)
     if step is Step.SWITCH:
-        return sorted({one.name for one in used if one.learned < trusted[-1]})
+        return sorted({certificate.name for certificate in active if certificate.learned < trusted[-1]})
     if step is Step.DROP:
-        return sorted({one.name for one in used if one.authority == trusted[0]})
+        return sorted({certificate.name for certificate in active if certificate.authority == trusted[0]})
     return []

@@ -1,4 +1,4 @@
-"""`edgewater enroll NAME --password`: a user for a small device, and what a person types into it."""
+"""Create a password user for a small device (`edgewater enroll NAME --password`) and list its connection details."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ __all__ = ["enrol_sensor"]
 
 
 def enrol_sensor(authority: Authority, name: str, now_s: int) -> str:
-    """Give it a password, in the place of a former one; the text to show, which is a secret. RejectError for a name
-    that cannot be, or that a machine with a certificate has."""
+    """Give `name` a new password, replacing any earlier one, and return the text to print, which contains it.
+
+    Raise RejectError if the name is invalid or belongs to a machine with a certificate.
+    """
     if in_use(authority.store.certificates(name), now_s) or name == authority.store.setting("own_device"):
         raise RejectError(f"{name} is the name of a machine with a certificate; give this device another one")
     password = add_sensor(authority.directory / PASSWORDS, name)
@@ -28,16 +30,18 @@ def enrol_sensor(authority: Authority, name: str, now_s: int) -> str:
 
 
 def _broker(authority: Authority) -> list[tuple[str, str]]:
-    """Where it is, and how a device knows that it is the right one."""
-    place, plain_port = authority.store.setting("mqtt"), authority.store.setting("plain_text_port")
-    if not place:
+    """Return the table rows with the broker's address and the CA file with which a device verifies the broker."""
+    address = authority.store.setting("mqtt")
+    plain_port = authority.store.setting("plain_text_port")
+    if not address:
         return [("host", "that of your broker, with its port for passwords")]
-    broker = parse_mqtt_url(f"mqtts://{place}")
+    broker = parse_mqtt_url(f"mqtts://{address}")
     rows = [("host", broker.host), ("port", f"{broker.port} with TLS")]
     if plain_port:
         rows.append(("or port", f"{plain_port} without TLS: everybody on the network can read it"))
     for (folder,) in authority.store.rows("SELECT path FROM folders WHERE name = 'service:mqtt' LIMIT 1"):
-        file, here = Path(folder) / AUTHORITIES, Path.cwd()
-        shown = file.relative_to(here) if file.is_relative_to(here) else file
-        rows.append(("authority", f"{shown} (where the device checks the broker)"))
+        file = Path(folder) / AUTHORITIES
+        working_directory = Path.cwd()
+        displayed_path = file.relative_to(working_directory) if file.is_relative_to(working_directory) else file
+        rows.append(("authority", f"{displayed_path} (where the device checks the broker)"))
     return rows

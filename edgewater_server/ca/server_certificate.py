@@ -1,9 +1,9 @@
-"""The certificate that the CA's own server shows, made by itself.
+"""Issue and renew the certificate of the CA's own HTTPS server.
 
-It is always of the oldest CA that is trusted: everybody knows that one, and tokens name it.
+It is always signed by the oldest trusted CA, because every client trusts that one and tokens pin it.
 
-Its files may be lost: they are made anew, as at two thirds of its life, and when the CAs or this machine's addresses
-change.
+Its files need no backup. They are recreated at each start, after two thirds of the certificate's lifetime, and whenever
+the CAs or this machine's addresses change.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ LIFE_S = 30 * 24 * 3600
 
 
 class ServerIdentity:
-    """For a server that is reached under what `hosts` says; any thread may use it."""
+    """Provides the TLS context of a server that is reachable under the names that `hosts` returns. Thread-safe."""
 
     def __init__(self, authority: Authority, hosts: Callable[[], Sequence[str]]) -> None:
         self._authority = authority
@@ -40,30 +40,32 @@ class ServerIdentity:
         self._look_at_s = self._due_s = 0.0
 
     def context(self) -> ssl.SSLContext:
-        """For the next connection."""
+        """Return the TLS context for the next connection, renewing the certificate first if necessary."""
         with self._lock:
             now_s = time.monotonic()
             if self._context is None or now_s >= self._look_at_s:
                 self._look_at_s = now_s + LOOK_S
-                now = (self._authority.trusted, self._hosts())
-                if self._context is None or now != self._made_for or time.time() >= self._due_s:
-                    self._context, self._made_for = self._make(*now), now
+                current = (self._authority.trusted, self._hosts())
+                if self._context is None or current != self._made_for or time.time() >= self._due_s:
+                    self._context = self._make(*current)
+                    self._made_for = current
             return self._context
 
     def _make(self, trusted: Sequence[int], hosts: Sequence[str]) -> ssl.SSLContext:
         make_folder(self._folder)
-        key, now_s = new_key(), int(time.time())
-        made = self._authority.signer(trusted[0]).issue(CA_SERVICE, hosts, public_key_of(key), now_s, LIFE_S)
-        self._due_s = made.from_s + RENEWED_AT * (made.until_s - made.from_s)
+        key = new_key()
+        now_s = int(time.time())
+        issued = self._authority.signer(trusted[0]).issue(CA_SERVICE, hosts, public_key_of(key), now_s, LIFE_S)
+        self._due_s = issued.from_s + RENEWED_AT * (issued.until_s - issued.from_s)
         replace_file(self._folder / KEY, key)
-        replace_file(self._folder / CERTIFICATE, made.pem)
+        replace_file(self._folder / CERTIFICATE, issued.pem)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        # One request a connection: nobody comes back with a session, whose certificate would not be checked again.
+        # Disable session resumption, which would skip verifying the client's certificate again.
         context.num_tickets = 0
         context.options |= ssl.OP_NO_TICKET
         context.load_cert_chain(self._folder / CERTIFICATE, self._folder / KEY)
         context.load_verify_locations(cadata=self._authority.authorities)
-        # Anonymous clients with a token have none yet; who comes with one has it checked.
+        # Clients that enroll have no certificate yet. A certificate that is presented is still verified.
         context.verify_mode = ssl.CERT_OPTIONAL
         return context

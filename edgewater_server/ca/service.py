@@ -1,7 +1,8 @@
-"""`edgewater ca serve`: the server in its thread, and this main thread that keeps the folders of this machine fresh.
+"""Run `edgewater ca serve`: the HTTPS server in one thread, and the refresh of local certificates in the main thread.
 
-**Delivery**: everything that counts is in the store; the process may be killed at any moment. **Bounds**: folders are
-looked at every LOOK_S, or oftener where certificates live for less than an hour.
+Guarantees: all state is in the database, so the process can be killed at any time.
+
+Limits: the folders are refreshed every REFRESH_INTERVAL_S, or 20 times per certificate lifetime if that is more often.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ log = logging.getLogger("edgewater.ca")
 
 
 def run(directory: Path, run_dir: Path | None, settings: CaSettings) -> int:
-    """Until SIGTERM or SIGINT; the exit status."""
+    """Serve until SIGTERM or SIGINT, and return the exit status."""
     authority = Authority(directory)
-    named = [host_and_port(settings.url)[0]] if settings.url else []
-    ended = threading.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: ended.set())
+    configured_hosts = [host_and_port(settings.url)[0]] if settings.url else []
+    stopping = threading.Event()
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(signal_number, lambda *_: stopping.set())
     try:
-        server = Server(authority, ServerIdentity(authority, lambda: _hosts(settings.host, named)), settings)
+        server = Server(authority, ServerIdentity(authority, lambda: _hosts(settings.host, configured_hosts)), settings)
     except OSError as error:
         raise cannot_listen(settings.host, settings.port, error) from None
     with server:
@@ -54,24 +55,24 @@ def run(directory: Path, run_dir: Path | None, settings: CaSettings) -> int:
         url = settings.url or _url(settings.host, server.port)
         with authority.store.change():
             authority.store.keep(url=url)
-        log.info("the CA in %s answers at %s", directory, url)
-        _look_after(authority, StatusFile(run_dir, "ca"), url, ended)
+        log.info("the CA in %s is listening at %s", directory, url)
+        _look_after(authority, StatusFile(run_dir, "ca"), url, stopping)
         server.shutdown()
     authority.close()
     return 0
 
 
-def _look_after(authority: Authority, status: StatusFile, url: str, ended: threading.Event) -> None:
+def _look_after(authority: Authority, status: StatusFile, url: str, stopping: threading.Event) -> None:
     folders = Folders(authority)
     interval_s = min(LOOK_S, int(authority.store.setting("life_s")) / 20)
-    look_at_s = 0.0
+    next_refresh_s = 0.0
     problems: list[str] = []
-    while not ended.wait(_STATUS_S):
-        if time.monotonic() >= look_at_s:
-            look_at_s = time.monotonic() + interval_s
-            before, problems = problems, folders.refresh(int(time.time()))
+    while not stopping.wait(_STATUS_S):
+        if time.monotonic() >= next_refresh_s:
+            next_refresh_s = time.monotonic() + interval_s
+            previous_problems, problems = problems, folders.refresh(int(time.time()))
             for problem in problems:
-                if problem not in before:
+                if problem not in previous_problems:
                     log.warning("%s", problem)
         status.write(state="running", ready=True, url=url, alarms=problems)
     status.write(state="stopped", ready=False, url=url, alarms=problems)
@@ -82,13 +83,13 @@ def _url(host: str, port: int) -> str:
     return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
 
 
-def _hosts(listening: str, named: list[str]) -> list[str]:
-    """All under which this machine may be reached now, without doubles."""
-    found = []
+def _hosts(listening: str, configured_hosts: list[str]) -> list[str]:
+    """Return all distinct names and addresses under which this machine can currently be reached."""
+    hosts = []
     addresses = [*machine_addresses(), *machine_addresses(6)][:10] if listening in _ANY else []
-    for host in (*named, listening, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"):
+    for host in (*configured_hosts, listening, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"):
         try:
-            found += [] if host in _ANY else [check_host(host)]
+            hosts += [] if host in _ANY else [check_host(host)]
         except RejectError:
-            continue  # a machine may be called what no certificate can say
-    return list(dict.fromkeys(found))
+            continue  # A hostname may contain characters that a certificate cannot.
+    return list(dict.fromkeys(hosts))

@@ -1,4 +1,4 @@
-"""The settings of `edgewater ca serve`, section `ca`."""
+"""Define the `[ca]` settings, which `edgewater ca serve` uses."""
 
 from __future__ import annotations
 
@@ -11,13 +11,11 @@ __all__ = ["CaSettings"]
 
 @dataclass(frozen=True, kw_only=True)
 class CaSettings:
-    """The server that devices and services ask for their certificates."""
+    """The server from which devices and services request their certificates."""
 
-    host: str = setting("127.0.0.1", help="address to listen on; 0.0.0.0: all of this machine's")
+    host: str = setting("127.0.0.1", help="address to listen on; 0.0.0.0 means all interfaces")
     port: int = setting(8443, help="port to listen on (0: any free one, see the status file)", minimum=0, maximum=65535)
-    url: str = setting("", help="where devices reach it, https://host:port; empty: made of host and port")
-    connections_max: int = setting(64, help="connections at once; more are closed", minimum=1, maximum=1000)
-    request_timeout_s: float = setting(10.0, help="a connection is closed after so long", minimum=0.1, maximum=60)
-    wrong_tokens_max: int = setting(
-        20, help="wrong tokens of one address in a minute; after that it has to wait", minimum=1, maximum=10_000
-    )
+    url: str = setting("", help="URL that devices use, https://host:port; empty: built from host and port")
+    connections_max: int = setting(64, help="maximum concurrent connections; more are closed", minimum=1, maximum=1000)
+    request_timeout_s: float = setting(10.0, help="seconds after which a connection is closed", minimum=0.1, maximum=60)
+    wrong_tokens_max: int = setting(20, help="invalid tokens allowed per address and minute", minimum=1, maximum=10_000)

@@ -1,6 +1,6 @@
-"""What certificates may be made out to: a device by its name, a service `service:<role>`.
+"""Validate the names and hosts in certificates. A device uses its own name, and a service uses `service:<role>`.
 
-The colon, which no device's name has, keeps a device that is called "bridge" from being taken for the bridge.
+Device names cannot contain a colon, so a device called "bridge" cannot be mistaken for the bridge service.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ _HOST = re.compile(
 
 
 def is_service(name: str) -> bool:
-    """Whether it names a service, of which there may be several."""
+    """Return True for a service name. Unlike a device name, it can be shared by several machines."""
     return name.startswith(SERVICE)
 
 
 def check_identity(name: str) -> str:
-    """`name`, if a certificate may have it; RejectError otherwise."""
+    """Return `name` if a certificate can be issued for it. Raise RejectError otherwise."""
     if len(name) > NAME_CHARACTERS_MAX:
         raise LimitError(
             "the name's length",
             len(name),
             NAME_CHARACTERS_MAX,
-            "a certificate holds no longer one; choose a shorter one",
+            "a certificate cannot hold a longer name; choose a shorter one",
         )
     if not is_service(name):
         return check_device(name)
@@ -47,10 +47,10 @@ def check_identity(name: str) -> str:
 
 
 def check_host(host: str) -> str:
-    """`host`, if it is a name or an address that a server can have; RejectError otherwise."""
+    """Return `host` in normalized form. Raise RejectError unless it is a valid host name or IP address."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:
         if _HOST.match(host) is None:
-            raise RejectError(f"{quoted(host)} is no host name and no address") from None
+            raise RejectError(f"{quoted(host)} is not a valid host name or address") from None
         return host.lower()

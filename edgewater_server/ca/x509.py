@@ -1,7 +1,7 @@
-"""Keys, certificates and lists of revoked ones; the only module that imports `cryptography`.
+"""Create and parse keys, X.509 certificates and revocation lists (RFC 5280).
 
-Keys are EC P-256. A device's certificate is good for clients only; one with host names is good for servers, too.
-Layout: RFC 5280.
+This is the only module that imports `cryptography`. All keys are EC P-256. A device's certificate is valid for client
+authentication only. A certificate with host names is also valid for servers.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ __all__ = [
 
 NAME_CHARACTERS_MAX = 64
 _BACKDATED_S_MAX = 300
-"""A device's clock may be behind so much when it gets its first certificate."""
+"""Certificates are backdated by up to this much, because a new device's clock may be behind."""
 
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A certificate with what must be known of it later; times in Unix seconds."""
+    """A new certificate and the fields that the CA stores with it. Times are Unix seconds."""
 
     pem: str
     serial: str
@@ -57,7 +57,7 @@ class Issued:
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """What a certificate that somebody came with says; `key` is the public one (DER)."""
+    """The fields of a certificate that a client presented. `key` is its public key (DER)."""
 
     name: str
     serial: str
@@ -69,46 +69,49 @@ class Shown:
 
 
 def shown(der: bytes) -> Shown:
-    """Read one of ours (DER), whose signature TLS or `Signer.signed` has checked."""
-    found = x509.load_der_x509_certificate(der)
+    """Parse a certificate (DER). Its signature is not checked here, but by TLS or `CertificateSigner.has_signed`."""
+    certificate = x509.load_der_x509_certificate(der)
     try:
-        names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         hosts = tuple(str(name.value) for name in names)
     except x509.ExtensionNotFound:
         hosts = ()
     return Shown(
-        str(found.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value),
-        f"{found.serial_number:x}",
+        str(certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value),
+        f"{certificate.serial_number:x}",
         hosts,
-        found.public_key().public_bytes(*_PUBLIC),
-        int(found.not_valid_before_utc.timestamp()),
-        int(found.not_valid_after_utc.timestamp()),
+        certificate.public_key().public_bytes(*_PUBLIC),
+        int(certificate.not_valid_before_utc.timestamp()),
+        int(certificate.not_valid_after_utc.timestamp()),
         der,
     )
 
 
 def new_key() -> str:
-    """A private key (PEM)."""
+    """Generate a private key and return it as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
 def public_key_of(key: str) -> bytes:
-    """The public half (DER) of a private key."""
+    """Return the public key (DER) of a private key (PEM)."""
     return load_pem_private_key(key.encode(), None).public_key().public_bytes(*_PUBLIC)
 
 
 def key_in_request(request: str) -> bytes:
-    """The public key (DER) that a signing request asks for and proves to have; DecodeError otherwise."""
+    """Return the public key (DER) of a certificate signing request.
+
+    Raise DecodeError unless the request is valid, is for an EC P-256 key and is signed with that key.
+    """
     try:
-        found = x509.load_pem_x509_csr(request.encode())
-        key = found.public_key()
+        csr = x509.load_pem_x509_csr(request.encode())
+        key = csr.public_key()
         if not (isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1)):
             raise DecodeError("the signing request is for another kind of key; use EC P-256")
-        if not found.is_signature_valid:
+        if not csr.is_signature_valid:
             raise DecodeError("the signing request is not signed with its own key")
     except (ValueError, UnsupportedAlgorithm):
-        raise DecodeError("this is no signing request (PKCS #10, PEM)") from None
+        raise DecodeError("this is not a signing request (PKCS #10, PEM)") from None
     return key.public_bytes(*_PUBLIC)
 
 
@@ -116,30 +119,30 @@ _PUBLIC = (Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
 def new_authority(now_s: int, life_s: int) -> tuple[str, Issued]:
-    """A key and its certificate, signed by itself, that vouches for others."""
+    """Generate a CA's private key (PEM) and self-signed certificate."""
     key = ec.generate_private_key(ec.SECP256R1())
-    # Lists of revoked certificates are found by their issuer's name: no two CAs may have the same.
+    # Revocation lists are looked up by their issuer's name, so each CA needs a unique name.
     subject = _name(f"Edgewater authority {secrets.token_hex(4)}")
     certificate = _builder(subject, subject, key.public_key(), now_s, life_s)
     certificate = certificate.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     certificate = certificate.add_extension(_usage(authority=True), critical=True)
-    made = certificate.sign(key, hashes.SHA256())
-    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode(), _issued(made)
+    signed = certificate.sign(key, hashes.SHA256())
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode(), _issued(signed)
 
 
 class Signer:
-    """One CA: its key and certificate (PEM)."""
+    """Signs certificates and revocation lists with one CA's key and certificate (both PEM)."""
 
     def __init__(self, key: str, certificate: str) -> None:
-        found = load_pem_private_key(key.encode(), None)
-        assert isinstance(found, ec.EllipticCurvePrivateKey), "as new_authority makes them"
-        self._key = found
+        private_key = load_pem_private_key(key.encode(), None)
+        assert isinstance(private_key, ec.EllipticCurvePrivateKey), "CA keys are EC keys"
+        self._key = private_key
         self._certificate = x509.load_pem_x509_certificate(certificate.encode())
 
-    def signed(self, one: Shown) -> bool:
-        """Whether it is this CA's."""
+    def signed(self, certificate: Shown) -> bool:
+        """Return True if this CA signed `certificate`."""
         try:
-            x509.load_der_x509_certificate(one.der).verify_directly_issued_by(self._certificate)
+            x509.load_der_x509_certificate(certificate.der).verify_directly_issued_by(self._certificate)
         except (ValueError, TypeError, InvalidSignature):
             return False
         return True
@@ -149,7 +152,7 @@ class Signer:
         return int(self._certificate.not_valid_after_utc.timestamp())
 
     def issue(self, name: str, hosts: Sequence[str], public_key: bytes, now_s: int, life_s: int) -> Issued:
-        """A certificate for `name`; with `hosts` also for a server there. None outlives its issuer."""
+        """Issue a client certificate for `name`, also valid for a server at `hosts`. It never outlives this CA."""
         key = _load_public(public_key)
         life_s = min(life_s, self._end_s - now_s)
         certificate = _builder(_name(name), self._certificate.subject, key, now_s, life_s)
@@ -166,8 +169,11 @@ class Signer:
         return _issued(certificate.sign(self._key, hashes.SHA256()))
 
     def revocations(self, revoked: Iterable[tuple[str, int]], number: int, now_s: int) -> str:
-        """The list (PEM) of these (serial, since when). It holds as long as its issuer: were it to end earlier, servers
-        that get no newer one would refuse everybody."""
+        """Return a revocation list (PEM) of the given pairs of serial number and revocation time.
+
+        The list stays valid as long as this CA. If it expired earlier, servers that missed an update would reject all
+        clients.
+        """
         entries = [
             x509.RevokedCertificateBuilder().serial_number(int(serial, 16)).revocation_date(_time(since_s)).build()
             for serial, since_s in revoked
@@ -223,19 +229,19 @@ def _name(name: str) -> x509.Name:
 
 
 def _hosts(hosts: Sequence[str]) -> list[x509.GeneralName]:
-    found: list[x509.GeneralName] = []
+    names: list[x509.GeneralName] = []
     for host in hosts:
         try:
-            found.append(x509.IPAddress(ipaddress.ip_address(host)))
+            names.append(x509.IPAddress(ipaddress.ip_address(host)))
         except ValueError:
-            found.append(x509.DNSName(host))
-    return found
+            names.append(x509.DNSName(host))
+    return names
 
 
 def _load_public(key: bytes) -> ec.EllipticCurvePublicKey:
-    found = load_der_public_key(key)
-    assert isinstance(found, ec.EllipticCurvePublicKey), "as key_in_request gives them"
-    return found
+    public_key = load_der_public_key(key)
+    assert isinstance(public_key, ec.EllipticCurvePublicKey), "only EC keys are accepted"
+    return public_key
 
 
 def _time(seconds: int) -> datetime:

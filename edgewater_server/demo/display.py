@@ -1,7 +1,7 @@
-"""The demo's live display: five numbers on their way from the spool to the lake.
+"""Show the demo's live counts of rows between the spool and the lake, and their end-to-end latency.
 
-In a terminal the lines are drawn anew in place; elsewhere a line is printed every few seconds. NO_COLOR and
-TERM=dumb are respected.
+On a terminal, the lines are redrawn in place. Otherwise a line is printed every few seconds. NO_COLOR and TERM=dumb are
+respected.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _PLAIN_INTERVAL_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """Rows at each stage, and how old the newest rows in the lake are."""
+    """The number of rows at each stage, and the age of rows when they become visible in the lake."""
 
     accepted: int
     sent: int
@@ -35,7 +35,7 @@ def _seconds(value: float | None) -> str:
 
 
 class Display:
-    """Draws `Progress`; `close()` leaves the cursor below it."""
+    """Draws the demo's progress and leaves the cursor below it."""
 
     def __init__(self, out: TextIO | None = None) -> None:
         self._out = out or sys.stdout
@@ -45,13 +45,13 @@ class Display:
         self._plain_at = 0.0
         self._started_at = time.monotonic()
 
-    def _bar(self, rows: int, whole: int, width: int = 32) -> str:
-        filled = round(width * min(1.0, rows / whole)) if whole else 0
+    def _bar(self, rows: int, total: int, width: int = 32) -> str:
+        filled = round(width * min(1.0, rows / total)) if total else 0
         bar = "█" * filled + "·" * (width - filled)
         return f"\x1b[32m{bar}\x1b[0m" if self._colour else bar
 
     def show(self, progress: Progress, *, final: bool = False) -> None:
-        """Draw the numbers (not more often than makes sense where they cannot be drawn in place)."""
+        """Draw the numbers. Without a terminal, print at most one line per interval unless `final` is true."""
         elapsed_s = time.monotonic() - self._started_at
         if not self._live:
             if final or time.monotonic() >= self._plain_at:
@@ -74,7 +74,7 @@ class Display:
             lines.append(f"  {label:<22} {rows:>9,}  {self._bar(rows, progress.accepted)}")
         lines.append(
             f"  {'freshness':<22} p50 {_seconds(progress.freshness_p50_s)}, p99 {_seconds(progress.freshness_p99_s)}"
-            "  (from the measurement to a query's answer)"
+            "  (from measurement to query result)"
         )
         if self._drawn:
             self._out.write(f"\x1b[{self._drawn}A")

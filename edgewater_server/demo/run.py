@@ -1,12 +1,13 @@
-"""The demo: this machine's own readings from a device function to an SQL answer, and the proof that none is lost.
+"""Run `edgewater demo`: send this machine's readings through a full stack, and verify that none is lost.
 
-Steps, in order: start broker, log, bridge, worker and an agent with the built-in `host` function; show their
-progress; let the agent drain its spool; wait until the lake has everything; hold the lake against the ledger of
-what the spool accepted; print one query, a chart and what to try next.
+The demo starts a broker, a log, a bridge, a worker and an agent with the built-in `host` function, and shows their
+progress. It then lets the agent drain its spool and waits until the lake has all rows. Finally it compares the lake
+with the spool's ledger of accepted rows, and prints a query, a chart and suggestions for what to try next.
 
-**Delivery**: exit status 0 only when each accepted row is in the lake exactly once with its values.
-**Bounds**: `seconds` of measuring, DRAIN_TIMEOUT_S for draining, LANDING_TIMEOUT_S for landing; no process is left
-behind.
+Guarantees: the exit status is 0 only if each accepted row is in the lake exactly once, with its values. No process is
+left running.
+
+Limits: measuring takes `seconds`, draining at most DRAIN_TIMEOUT_S and waiting for the lake at most COMMIT_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ GROUP BY name ORDER BY name"""
 
 
 class Demo:
-    """One run of `edgewater demo`. `seconds` None: until Ctrl-C."""
+    """One run of `edgewater demo`. If `seconds` is None, it measures until Ctrl-C."""
 
     def __init__(self, directory: Path | None, seconds: float | None) -> None:
         self.directory = (directory or Path(tempfile.mkdtemp(prefix="edgewater-demo-"))).absolute()
@@ -54,13 +55,13 @@ class Demo:
         self._stack = Stack(self.directory)
 
     def run(self) -> int:
-        """The whole demo; its exit status."""
+        """Run the demo and return its exit status."""
         print(f"Edgewater demo: readings of this machine ({self.device}), exactly once, in {self.directory}\n")
         try:
             with self._stack:
                 return self._measured()
         except KeyboardInterrupt:
-            print("\nInterrupted; every process of the demo has ended.", file=sys.stderr)
+            print("\nInterrupted; all processes of the demo have stopped.", file=sys.stderr)
             return _INTERRUPTED
 
     def _measured(self) -> int:
@@ -84,11 +85,11 @@ class Demo:
         return 0
 
     def _watch(self, agent: str) -> None:
-        end_at = math.inf if self.seconds is None else time.monotonic() + self.seconds
+        deadline = math.inf if self.seconds is None else time.monotonic() + self.seconds
         try:
-            while time.monotonic() < end_at:
+            while time.monotonic() < deadline:
                 self._stack.supervisor.check()
-                self._display.show(self._progress(agent, "measuring; Ctrl-C ends"))
+                self._display.show(self._progress(agent, "measuring; Ctrl-C stops"))
                 time.sleep(0.25)
         except KeyboardInterrupt:
             if self.seconds is not None:
@@ -112,12 +113,12 @@ class Demo:
         return read_status(self._stack.supervisor.run_dir, name) or {}
 
     def _drained(self, agent: str) -> Comparison:
-        """Let the agent empty its spool into the log, then wait until the lake holds all that the spool accepted."""
+        """Let the agent empty its spool, then compare the lake with the ledger until they match or time runs out."""
         self._display.show(self._progress(agent, "draining"))
         status = self._stack.supervisor.end(agent)
         if status != 0:
             raise StopError(
-                f"the agent ended with status {status} before its spool was empty; the end of its log:\n"
+                f"the agent exited with status {status} before its spool was empty; the end of its log:\n"
                 f"{self._stack.supervisor.tail(agent)}"
             )
         spool = self._stack.agent_directory(self.device) / "spool.sqlite"
@@ -150,12 +151,12 @@ class Demo:
         ):
             verb, _, rest = arguments.partition(" ")
             print(f"  {_command()} lake {verb} --dir {shlex.quote(str(self._stack.lake))} {rest}".rstrip())
-        print(f"  {_command()} demo --dir {shlex.quote(str(self.directory))} --seconds 10   # goes on from here")
+        print(f"  {_command()} demo --dir {shlex.quote(str(self.directory))} --seconds 10   # continue this demo")
 
 
 def _command() -> str:
-    """How this very `edgewater` can be called again from the present directory."""
-    called = Path(sys.argv[0])
-    if shutil.which("edgewater") or called.name != "edgewater":
+    """Return the command that runs this same `edgewater` from the current directory."""
+    program = Path(sys.argv[0])
+    if shutil.which("edgewater") or program.name != "edgewater":
         return "edgewater"
-    return shlex.quote(os.path.relpath(called))
+    return shlex.quote(os.path.relpath(program))

@@ -1,12 +1,13 @@
-"""Checks that a lake has every row that its devices accepted, exactly once: the proof of `edgewater demo` and of tests.
+"""Verify that a lake holds every row that its devices accepted, exactly once. `edgewater demo` and tests use this.
 
-A ledger is what a spool accepted, kept in the spool's own transaction (setting `agent.ledger`). Each row of it,
-by identity (device, epoch, seq, row) and by values (ts, name, value), must be in the lake's `readings` exactly
-once, unless a gap record says that its seq was dropped. Nothing else of these devices may be there.
+A ledger is a copy of everything that a spool accepted, written in the spool's own transaction (setting `agent.ledger`).
+Each ledger row must be in the lake's `readings` table exactly once, with the same identity (device, epoch, seq, row)
+and values (ts, name, value), unless a gap record says that its batch was dropped. The lake must have no other rows of
+these devices.
 
-The comparison decodes messages value by value on its own, apart from the code that filled the lake.
+Column values are decoded here independently of the code that writes the lake.
 
-It takes about 500 bytes of memory a row, and is meant for up to a few million rows.
+Limits: the comparison needs about 500 bytes of memory per row, and is meant for up to a few million rows.
 """
 
 from __future__ import annotations
@@ -30,14 +31,14 @@ from edgewater.protocol.wire import Kind, decode_columns, decode_header
 __all__ = ["Comparison", "Row", "compare", "ledger_rows", "message_rows"]
 
 Row = tuple[str, int, int, int, int, str, float | str | None]
-"""(device, epoch, seq, row, ts in microseconds, name, value); a NaN is the text 'nan', so that it equals itself."""
+"""The device, epoch, seq, row, ts (microseconds), name and value. NaN becomes "nan", so that it equals itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """How many rows the ledgers hold, and how many of them the lake has once, not at all, more than once, or otherwise.
+    """The number of rows in the ledgers, and how many of them the lake has once, never or more than once.
 
-    `foreign` are rows of these devices that no ledger has; a row with another value counts as missing and foreign.
+    `foreign` counts rows of these devices that are in no ledger. A row with a wrong value is both missing and foreign.
     """
 
     accepted: int
@@ -50,7 +51,7 @@ class Comparison:
 
     @property
     def equal(self) -> bool:
-        """Whether each accepted row is in the lake exactly once (or was dropped on record), and nothing else."""
+        """Whether the lake has each accepted row exactly once, apart from recorded drops, and no other rows."""
         return self.accepted == self.landed_once + self.dropped and not (self.missing or self.doubled or self.foreign)
 
 
@@ -69,7 +70,7 @@ def _comparable(value: float | None) -> float | str | None:
 
 
 def message_rows(message: bytes) -> Iterator[Row]:
-    """The rows of one batch of the stream `readings`; nothing of other messages."""
+    """Yield the rows of a batch of the stream `readings`. Other messages yield nothing."""
     header, body = decode_header(message)
     if header.kind is not Kind.BATCH or header.stream != "readings":
         return
@@ -79,7 +80,7 @@ def message_rows(message: bytes) -> Iterator[Row]:
 
 
 def ledger_rows(spool: Path) -> Iterator[Row]:
-    """Every row that the spool at this path accepted, in order."""
+    """Yield every row that the spool at this path accepted, in order."""
     connection = sqlite3.connect(f"file:{spool}?mode=ro", uri=True)
     try:
         for (message,) in connection.execute("SELECT message FROM ledger ORDER BY epoch, seq"):
@@ -89,8 +90,8 @@ def ledger_rows(spool: Path) -> Iterator[Row]:
 
 
 def _lake_rows(snapshot: lake.Snapshot, devices: Iterable[str]) -> Counter[Row]:
-    wanted = set(devices)
-    found: Counter[Row] = Counter()
+    device_names = set(devices)
+    counts: Counter[Row] = Counter()
     columns = ["device", "epoch", "seq", "row", "ts", "name", "value"]
     table = snapshot.scan("readings", columns=columns)
     for batch in table.to_batches(max_chunksize=50_000):
@@ -98,39 +99,43 @@ def _lake_rows(snapshot: lake.Snapshot, devices: Iterable[str]) -> Counter[Row]:
         lists = [
             (batch.column(i).cast("int64") if i == index else batch.column(i)).to_pylist() for i in range(len(columns))
         ]
-        found.update((*row[:6], _comparable(row[6])) for row in zip(*lists, strict=True) if row[0] in wanted)
-    return found
+        counts.update((*row[:6], _comparable(row[6])) for row in zip(*lists, strict=True) if row[0] in device_names)
+    return counts
 
 
 def _dropped(snapshot: lake.Snapshot, rows: Counter[Row]) -> Counter[Row]:
-    """Those of `rows` whose seqs the table `skipped` has. A damaged spool may skip more seqs than one can count, so
-    ranges are compared; two of one epoch are equal (one a stream) or apart."""
+    """Return the rows whose seq is listed in the table `skipped`.
+
+    A damaged spool can skip a huge number of seqs, so the ranges are searched rather than expanded. Two ranges of one
+    epoch are either equal (there is one per stream) or disjoint.
+    """
     ranges: dict[tuple[str, int], list[tuple[int, int]]] = defaultdict(list)
     if rows and "skipped" in snapshot.tables:
         table = snapshot.scan("skipped", columns=["device", "epoch", "seq_first", "seq_last"])
         for row in table.to_pylist():
             ranges[row["device"], row["epoch"]].append((row["seq_first"], row["seq_last"]))
-    for one in ranges.values():
-        one.sort()
+    for session_ranges in ranges.values():
+        session_ranges.sort()
 
-    def covered(device: str, epoch: int, seq: int) -> bool:
-        known = ranges.get((device, epoch), [])
-        at = bisect_right(known, seq, key=itemgetter(0))
-        return at > 0 and seq <= known[at - 1][1]
+    def is_skipped(device: str, epoch: int, seq: int) -> bool:
+        skipped = ranges.get((device, epoch), [])
+        index = bisect_right(skipped, seq, key=itemgetter(0))
+        return index > 0 and seq <= skipped[index - 1][1]
 
-    return Counter({row: count for row, count in rows.items() if covered(*row[:3])})
+    return Counter({row: count for row, count in rows.items() if is_skipped(*row[:3])})
 
 
 def compare(spools: Iterable[Path], lake_directory: Path) -> Comparison:
-    """Hold the last published snapshot of the lake against the ledgers of these spools."""
+    """Compare the lake's latest published snapshot with the ledgers of these spools."""
     snapshot = lake.open(lake_directory).snapshot()
     accepted: Counter[Row] = Counter()
     for spool in spools:
         accepted.update(ledger_rows(spool))
-    found = _lake_rows(snapshot, {row[0] for row in accepted})
-    absent = accepted - found
+    in_lake = _lake_rows(snapshot, {row[0] for row in accepted})
+    absent = accepted - in_lake
     dropped = _dropped(snapshot, absent)
-    missing, extra = absent - dropped, found - accepted
+    missing = absent - dropped
+    extra = in_lake - accepted
     doubled = Counter({row: n for row, n in extra.items() if row in accepted})
     foreign = extra - doubled
     examples = [

@@ -1,4 +1,5 @@
-"""`edgewater doctor`: whether a deployment works, and with `--security` how well it is protected.
+"""Audit how well a deployment is protected, for `edgewater doctor --security`.
 
-`evidence.py` names what is looked at, `gathering.py` and the modules it uses look, `grading.py` decides, pure.
+`evidence.py` defines the facts, `collect.py` and its helper modules gather them, and `owasp_grades.py` grades them
+without doing any I/O.
 """

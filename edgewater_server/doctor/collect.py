@@ -1,6 +1,6 @@
-"""Looks at a deployment: the parts that say how they are, what they were started with, and which ports they open.
+"""Collect security evidence about a deployment: its running services, their settings and their open ports.
 
-It connects to servers as an anonymous client (`anonymous_client.py`), and changes nothing.
+Servers are probed as an anonymous client (see `tls_probe.py`). No settings or stored data are changed.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ _KINDS = {"mqtt": "mqtt", "log": "log", "kafka": "log", "agent": "http"}
 
 
 class Part:
-    """A live process of the deployment, by its status file."""
+    """A running process of the deployment, identified by its status file."""
 
     def __init__(self, name: str, pid: int) -> None:
-        """StopError when it is another user's: nobody else sees where it listens, and half the truth looks good."""
+        """Raise StopError if another user owns the process: its ports are hidden, so the audit would look too good."""
         if not os.access(f"/proc/{pid}/fd", os.R_OK):
             raise StopError(f"{name} (process {pid}) runs as another user; run this as that user, or as root")
         self.name = name
@@ -59,21 +59,20 @@ class Part:
 
     @property
     def brokers(self) -> list[str]:
-        """The URLs that it was told."""
+        """The broker URLs in its settings."""
         return [url.strip() for url in self.settings.get("mqtt", "").split(",") if url.strip()]
 
     def process(self) -> Process:
-        """As evidence."""
         root, restrained = local_machine.rights_of(self.pid)
         files = [self.folder / word for word in self.arguments if word.endswith(".py")]
-        plain = tuple(plain_elsewhere(",".join(self.brokers)))
+        plain_urls = tuple(plain_elsewhere(",".join(self.brokers)))
         return Process(
             part=self.name,
             pid=self.pid,
             root=root,
             restrained=restrained,
             password_shown=holds_password(" ".join(self.arguments)),
-            plain_urls=plain,
+            plain_urls=plain_urls,
             function_files=tuple(str(file.resolve()) for file in files if self.command == "agent" and file.exists()),
             settings_file=self.settings.get("config", ""),
         )
@@ -86,38 +85,46 @@ def gather(
     brokers: Sequence[str] = (),
     identity_folders: Sequence[Path] = (),
 ) -> Evidence:
-    """The evidence. `files` and `alive`: as `status_cli.look` gives them; `brokers`: further URLs of MQTT brokers."""
-    # A bridge writes a second file, about its devices.
-    parts = [Part(name, files[name]["pid"]) for name, lives in alive.items() if lives and not name.endswith(_DEVICES)]
-    processes = tuple(part.process() for part in parts)
-    urls = [*brokers, *(url for part in parts for url in part.brokers)]
-    ports = _ports(parts, urls)
-    folders = {Path(part.folder, part.settings["identity"]) for part in parts if part.settings.get("identity")}
-    known = sorted({folder.resolve() for folder in [*folders, *identity_folders]})
+    """Collect the evidence for the deployment in `directory`.
+
+    `files` holds each service's status file, and `alive` says whether its process is running. `brokers` and
+    `identity_folders` are checked in addition to those that the services use.
+    """
+    # A bridge also writes a second status file about its devices, which is not a separate service.
+    services = [
+        Part(name, files[name]["pid"]) for name, is_alive in alive.items() if is_alive and not name.endswith(_DEVICES)
+    ]
+    processes = tuple(service.process() for service in services)
+    urls = [*brokers, *(url for service in services for url in service.brokers)]
+    ports = _ports(services, urls)
+    folders = {
+        Path(service.folder, service.settings["identity"]) for service in services if service.settings.get("identity")
+    }
+    all_identity_folders = sorted({folder.resolve() for folder in [*folders, *identity_folders]})
     with ThreadPoolExecutor(8) as pool:
-        seen = tuple(pool.map(lambda folder: _identity(folder, urls), known))
-    devices = [one for name in files if name.endswith(_DEVICES) for one in files[name].get("devices") or ()]
+        identity_evidence = tuple(pool.map(lambda folder: _identity(folder, urls), all_identity_folders))
+    devices = [device for name in files if name.endswith(_DEVICES) for device in files[name].get("devices") or ()]
     now_s = time.time()
     settings_files = sorted({process.settings_file for process in processes if process.settings_file})
-    worker = next((part for part in parts if part.command == "worker"), None)
+    worker = next((service for service in services if service.command == "worker"), None)
     warnings = collect_warnings(Observed(str(directory), now_s, files, alive, {}, {}))
     program = Path(__file__).parents[2]
-    written = [program, *(program / room for room in _ROOMS), *_files(processes)]
+    code_paths = [program, *(program / package for package in _ROOMS), *_files(processes)]
     return Evidence(
         processes=processes,
         ports=ports,
-        identities=seen,
-        folders=tuple(_folders(directory, parts)),
+        identities=identity_evidence,
+        folders=tuple(_folders(directory, services)),
         secrets_shown=tuple(str(Path(file).resolve()) for file in settings_files if _shows_password(Path(file))),
-        writable=tuple(str(path) for path in written if local_machine.others_can_write(path)),
+        writable=tuple(str(path) for path in code_paths if local_machine.others_can_write(path)),
         outside=tuple(outside()),
         packages=sysconfig.get_path("purelib"),
         python=f"{sys.version_info.major}.{sys.version_info.minor}",
         python_ends=python_ends(),
         today=datetime.now(UTC).strftime("%Y-%m"),
-        devices_known=len(devices) if any(part.command == "bridge" for part in parts) else None,
+        devices_known=len(devices) if any(service.command == "bridge" for service in services) else None,
         devices_silent=tuple(
-            str(one.get("device")) for one in devices if now_s - float(one.get("seen_at") or now_s) > _DAY_S
+            str(device.get("device")) for device in devices if now_s - float(device.get("seen_at") or now_s) > _DAY_S
         ),
         retention=None if worker is None else worker.settings.get("retention", ""),
         retention_unmatched=tuple(warning["name"] for warning in warnings if warning["setting"] == RETENTION_SETTING),
@@ -135,26 +142,28 @@ def _shows_password(file: Path) -> bool:
         return False
 
 
-def _ports(parts: Sequence[Part], urls: Sequence[str]) -> tuple[ServerPort, ...]:
-    """Every address that a part listens at, and every broker that one speaks to."""
-    found: dict[tuple[str, int], tuple[str, str, bool]] = {}
-    for part in parts:
+def _ports(services: Sequence[Part], urls: Sequence[str]) -> tuple[ServerPort, ...]:
+    """Probe every address that a service listens on, and every broker that one connects to."""
+    endpoints: dict[tuple[str, int], tuple[str, str, bool]] = {}
+    for part in services:
         for pid in local_machine.family(part.pid):
             for host, port in local_machine.listeners(pid):
-                found.setdefault((host, port), (_KINDS.get(part.command, "other"), part.name, not is_loopback(host)))
-    ports = {port for _, port in found}
+                endpoints.setdefault(
+                    (host, port), (_KINDS.get(part.command, "other"), part.name, not is_loopback(host))
+                )
+    ports = {port for _, port in endpoints}
     for url in urls:
         address = _broker(url)
         if address is not None and not (is_loopback(address[0]) and address[1] in ports):
-            found.setdefault(address, ("mqtt", "broker", not is_loopback(address[0])))
+            endpoints.setdefault(address, ("mqtt", "broker", not is_loopback(address[0])))
 
-    def ask(item: tuple[tuple[str, int], tuple[str, str, bool]]) -> ServerPort:
+    def probe_endpoint(item: tuple[tuple[str, int], tuple[str, str, bool]]) -> ServerPort:
         (host, port), (kind, part, elsewhere) = item
         probed = probe(kind, part, _ANY.get(host, host), port, elsewhere=elsewhere)
         return replace(probed, address=host_port(host, port))
 
     with ThreadPoolExecutor(8) as pool:
-        return tuple(pool.map(ask, sorted(found.items())[:PORTS_MAX]))
+        return tuple(pool.map(probe_endpoint, sorted(endpoints.items())[:PORTS_MAX]))
 
 
 def _broker(url: str) -> tuple[str, int] | None:
@@ -166,11 +175,11 @@ def _broker(url: str) -> tuple[str, int] | None:
 
 
 def _identity(folder: Path, urls: Sequence[str]) -> Identity:
-    """An identity's files, and what the first broker with TLS gives to whoever has it."""
+    """Inspect a certificate folder, and test whether the first TLS broker lets its holder read others' messages."""
     key = folder / identities.KEY
     overhears = None
-    secure = next((url for url in urls if url.strip().startswith("mqtts://")), None)
-    address = None if secure is None else _broker(secure)
+    tls_url = next((url for url in urls if url.strip().startswith("mqtts://")), None)
+    address = None if tls_url is None else _broker(tls_url)
     if address is not None:
         try:
             _, overhears, _ = visit(*address, identities.client_context(folder))
@@ -186,22 +195,26 @@ def _identity(folder: Path, urls: Sequence[str]) -> Identity:
 
 
 def _days_left(certificate: Path) -> float | None:
-    """Days until the first certificate of a PEM file ends; None when it cannot be read."""
+    """Return the days until the first certificate in a PEM file expires, or None if it cannot be read."""
     try:
         return (read_holder(certificate.read_text("ascii")).until_s - time.time()) / _DAY_S
     except (OSError, UnicodeDecodeError, DecodeError):
         return None
 
 
-def _folders(directory: Path, parts: Sequence[Part]) -> list[Folder]:
-    """Where rows lie: those of the stack, and what the parts were told."""
+def _folders(directory: Path, services: Sequence[Part]) -> list[Folder]:
+    """Inspect the folders that hold rows: the stack's own, and those in the services' settings."""
     names = {"lake": "lake", "log": "log", "spools": "agent"}
-    found = {what: directory / name for what, name in names.items() if (directory / name).is_dir()}
-    for part in parts:
-        place = part.settings.get({"agent": "dir", "log": "dir", "worker": "lake"}.get(part.command, ""), "")
-        path = Path(part.folder, place).resolve()
-        if place and "://" not in place and not any(path.is_relative_to(one.resolve()) for one in found.values()):
-            found[{"agent": f"spool of {part.name}", "worker": "lake"}.get(part.command, part.command)] = path
+    paths = {what: directory / name for what, name in names.items() if (directory / name).is_dir()}
+    for service in services:
+        location = service.settings.get({"agent": "dir", "log": "dir", "worker": "lake"}.get(service.command, ""), "")
+        path = Path(service.folder, location).resolve()
+        if (
+            location
+            and "://" not in location
+            and not any(path.is_relative_to(listed.resolve()) for listed in paths.values())
+        ):
+            paths[{"agent": f"spool of {service.name}", "worker": "lake"}.get(service.command, service.command)] = path
     return [
         Folder(
             what=what,
@@ -209,5 +222,5 @@ def _folders(directory: Path, parts: Sequence[Part]) -> list[Folder]:
             others=local_machine.others_can_read(path),
             encrypted=local_machine.disk_encrypted(path),
         )
-        for what, path in found.items()
+        for what, path in paths.items()
     ]

@@ -1,6 +1,7 @@
-"""What a running part was told: its command line, its environment and its settings file, later ones first.
+"""Reconstruct a running service's settings from its command line, environment and settings file.
 
-Read as text, not through the part's own settings: a part may be of another version than the doctor.
+The command line overrides the environment, which overrides the file. Values stay unvalidated strings, because the
+service may be another version than the doctor.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ _PASSWORD = re.compile(r"://[^/@\s:,\"']*:[^/@\s,\"']+@")
 
 
 def command_of(arguments: Sequence[str]) -> str:
-    """`agent` of `edgewater agent run ...`; mosquitto is `mqtt`; empty for other programs."""
+    """Return the service that a command line runs: "agent" for `edgewater agent run`, "mqtt" for Mosquitto, or ""."""
     if arguments and Path(arguments[0]).name == "mosquitto":
         return "mqtt"
     return next((word for word, following in pairwise(arguments) if word in _COMMANDS and following == "run"), "")
 
 
 def settings_of(command: str, arguments: Sequence[str], environment: Mapping[str, str], folder: Path) -> dict[str, str]:
-    """Name -> value as text of all that was set; `config` is the settings file. Relative paths begin at `folder`."""
+    """Return all explicitly set values by name. `config` is the settings file, resolved relative to `folder`."""
     options: dict[str, str] = {}
     for index, word in enumerate(arguments):
         if word.startswith("--"):
@@ -40,12 +41,12 @@ def settings_of(command: str, arguments: Sequence[str], environment: Mapping[str
             following = arguments[index + 1] if index + 1 < len(arguments) else ""
             options[name] = value if equals else following
     prefix = f"EDGEWATER_{command.upper()}__"
-    found = {name[len(prefix) :].lower(): value for name, value in environment.items() if name.startswith(prefix)}
+    values = {name[len(prefix) :].lower(): value for name, value in environment.items() if name.startswith(prefix)}
     if "config" in options:
         options["config"] = str(folder / options["config"])
-        found = _table(Path(options["config"]), command) | found
+        values = _table(Path(options["config"]), command) | values
     names = names_read(declaration(command)) if command in SECTIONS else {}
-    return {names.get(name, name): value for name, value in (found | options).items()}
+    return {names.get(name, name): value for name, value in (values | options).items()}
 
 
 def _table(file: Path, section: str) -> dict[str, str]:
@@ -57,18 +58,18 @@ def _table(file: Path, section: str) -> dict[str, str]:
 
 
 def holds_password(text: str) -> bool:
-    """Whether a URL with a password is in it."""
+    """Return True if `text` contains a URL with a password."""
     return _PASSWORD.search(text) is not None
 
 
 def plain_elsewhere(urls: str) -> list[str]:
-    """Of URLs separated by commas: those without TLS that lead to other machines, without their passwords."""
-    found = []
-    for url in filter(None, (one.strip() for one in urls.split(","))):
+    """Return those of the comma-separated `urls` that reach other machines without TLS, with passwords redacted."""
+    unencrypted = []
+    for url in filter(None, (entry.strip() for entry in urls.split(","))):
         try:
             parts = urlsplit(url)
         except ValueError:
             continue
         if parts.scheme in ("mqtt", "http") and parts.hostname and not is_loopback(parts.hostname):
-            found.append(redacted(url))
-    return found
+            unencrypted.append(redacted(url))
+    return unencrypted

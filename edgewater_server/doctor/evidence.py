@@ -1,4 +1,4 @@
-"""What the doctor has seen of a deployment: facts, no judgement."""
+"""Define the facts that the security audit collects. Grading them is left to `owasp_grades.py`."""
 
 from __future__ import annotations
 
@@ -9,93 +9,93 @@ __all__ = ["Evidence", "Folder", "Identity", "Process", "ServerPort"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerPort:
-    """A server, and what became of an anonymous client there: a client without certificate, name and password."""
+    """A server, and how it treated an anonymous client (one without a certificate, user name or password)."""
 
     kind: str
-    """`mqtt`, `log`, `http`, or `other` for a protocol that is not spoken here."""
+    """The protocol: `mqtt`, `log` (Kafka), `http`, or `other` if the doctor does not speak it."""
     part: str
-    """Who listens there, or who connects to it."""
+    """The service that listens here, or "broker" for a broker that a service connects to."""
     address: str
     elsewhere: bool
-    """Whether other machines reach it."""
+    """Whether other machines can reach it."""
     tls: bool | None = None
-    """None: nobody answered."""
+    """Whether it uses TLS, or None if it could not be reached."""
     admits: bool | None = None
-    """Whether an anonymous client was served; None: not tried, or no answer."""
+    """Whether it served an anonymous client, or None if that was not tested or there was no response."""
     overhears: bool | None = None
-    """MQTT: whether a message to a topic of nobody came back to whoever subscribes to `#`."""
+    """For MQTT, whether a subscriber to `#` received a test message on an unrelated topic."""
     words: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """A folder with key and certificate."""
+    """A folder with a key and a certificate."""
 
     path: str
     key_mode: int | None
     days_left: float | None
-    """Until the certificate ends; None: it cannot be read."""
+    """The days until the certificate expires, or None if it cannot be read."""
     revocations: bool
-    """Whether it has a list of revoked certificates."""
+    """Whether the folder has a certificate revocation list."""
     overhears: bool | None = None
-    """Whether the broker gave it a message to a topic that is none of its own."""
+    """Whether the broker let this certificate's holder read a topic that is not its own."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Folder:
-    """Where rows lie."""
+    """A folder that holds rows. `what` describes it, for example as "lake" or "log"."""
 
     what: str
     path: str
     others: bool
     """Whether every user of the machine can read it."""
     encrypted: bool | None
-    """Whether its disk is; None: the system does not say."""
+    """Whether its disk is encrypted, or None if that is unknown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Process:
-    """A part that runs, with what it was started with."""
+    """A running service and the way it was started."""
 
     part: str
     pid: int
     root: bool
     restrained: bool
-    """No new privileges, and a filter of system calls: what systemd's hardening or a container gives."""
+    """Whether it runs with no new privileges and a system call filter, as under systemd hardening or in a container."""
     password_shown: bool = False
-    """Whether its command line, which every user of the machine can read, holds a password."""
+    """Whether its command line, which every local user can read, contains a password."""
     plain_urls: tuple[str, ...] = ()
-    """Servers on other machines that it speaks to without TLS, without their passwords."""
+    """The remote servers that it connects to without TLS, with passwords redacted."""
     function_files: tuple[str, ...] = ()
     settings_file: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
-    """All of it."""
+    """All facts collected about a deployment."""
 
     processes: tuple[Process, ...] = ()
     ports: tuple[ServerPort, ...] = ()
     identities: tuple[Identity, ...] = ()
     folders: tuple[Folder, ...] = ()
     secrets_shown: tuple[str, ...] = ()
-    """Settings files with a password that every user can read."""
+    """World-readable settings files that contain a password."""
     writable: tuple[str, ...] = ()
-    """Program and function files that every user can change."""
+    """World-writable program folders and function files."""
     outside: tuple[str, ...] = ()
-    """Installed packages outside of the versions that this release was made for."""
+    """Installed packages whose versions this release does not support."""
     packages: str = ""
     """The folder of the installed packages."""
     python: str = ""
     python_ends: str = ""
-    """The month after which this Python gets no security fixes; empty: not known here."""
+    """The last month in which this Python gets security fixes, or "" if unknown."""
     today: str = ""
-    """YYYY-MM, as `python_ends`."""
+    """The current month as YYYY-MM, comparable with `python_ends`."""
     devices_known: int | None = None
-    """None: no bridge runs here."""
+    """The number of devices that the bridges know, or None if no bridge runs here."""
     devices_silent: tuple[str, ...] = ()
-    """Not heard of for a day."""
+    """The devices that have not been seen for a day."""
     retention: str | None = None
-    """What the worker says of how long rows are kept; None: no worker runs here."""
+    """The worker's `retention` setting, or None if no worker runs here."""
     retention_unmatched: tuple[str, ...] = ()
     """The tables in `retention` from which the worker cannot delete anything."""

@@ -1,6 +1,6 @@
-"""What Linux says of processes and files: who listens where, as whom it runs, who may read, what is encrypted.
+"""Query Linux about processes and files: listening sockets, privileges, permissions and disk encryption.
 
-What is not there, or not ours to read, is None or missing.
+Information that is missing or unreadable gives an empty result, False or None instead of an error.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ _LISTENS = "0A"
 
 
 def family(pid: int) -> list[int]:
-    """The process and all that it has started."""
-    found = [pid]
+    """Return the ids of the process and all its descendants."""
+    pids = [pid]
     with contextlib.suppress(OSError):
         for task in (_PROC / str(pid) / "task").iterdir():
             for child in (task / "children").read_text().split():
-                found += family(int(child))
-    return found
+                pids += family(int(child))
+    return pids
 
 
 def _address(text: str) -> tuple[str, int]:
-    """`0100007F:1F90` as ("127.0.0.1", 8080): words of 32 bits in the machine's order."""
+    """Parse `0100007F:1F90` as ("127.0.0.1", 8080). The host consists of 32-bit words in native byte order."""
     host, _, port = text.partition(":")
     words = struct.pack(f"={len(host) // 8}I", *(int(host[i : i + 8], 16) for i in range(0, len(host), 8)))
     name = socket.inet_ntop(socket.AF_INET if len(words) == 4 else socket.AF_INET6, words)
@@ -46,31 +46,30 @@ def _address(text: str) -> tuple[str, int]:
 
 
 def listeners(pid: int) -> list[tuple[str, int]]:
-    """(address, port) of each TCP socket that the process listens at."""
-    held = set()
+    """Return the address and port of each TCP socket that the process listens on."""
+    socket_inodes = set()
     with contextlib.suppress(OSError):
         for descriptor in (_PROC / str(pid) / "fd").iterdir():
             with contextlib.suppress(OSError):
-                held |= set(re.findall(r"^socket:\[(\d+)\]$", os.readlink(descriptor)))
-    found = []
+                socket_inodes |= set(re.findall(r"^socket:\[(\d+)\]$", os.readlink(descriptor)))
+    addresses = []
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
             for line in (_PROC / str(pid) / "net" / table).read_text().splitlines()[1:]:
                 fields = line.split()
-                if fields[3] == _LISTENS and fields[9] in held:
-                    found.append(_address(fields[1]))
-    return found
+                if fields[3] == _LISTENS and fields[9] in socket_inodes:
+                    addresses.append(_address(fields[1]))
+    return addresses
 
 
 def arguments_of(pid: int) -> list[str]:
-    """The command line."""
     with contextlib.suppress(OSError):
         return (_PROC / str(pid) / "cmdline").read_bytes().decode("utf-8", "replace").split("\0")[:-1]
     return []
 
 
 def environment_of(pid: int) -> dict[str, str]:
-    """The environment it was started with; empty when it is another user's."""
+    """Return the environment that the process started with, or {} if it belongs to another user."""
     with contextlib.suppress(OSError):
         lines = (_PROC / str(pid) / "environ").read_bytes().decode("utf-8", "replace").split("\0")
         return dict(line.split("=", 1) for line in lines if "=" in line)
@@ -78,7 +77,7 @@ def environment_of(pid: int) -> dict[str, str]:
 
 
 def rights_of(pid: int) -> tuple[bool, bool]:
-    """(whether it runs as root, whether it is restrained: no new privileges and a filter of system calls)."""
+    """Return whether the process runs as root, and whether it has both no-new-privileges and a seccomp filter."""
     with contextlib.suppress(OSError):
         fields = dict(line.split(":\t", 1) for line in (_PROC / str(pid) / "status").read_text().splitlines())
         root = fields["Uid"].split()[1] == "0"
@@ -87,7 +86,7 @@ def rights_of(pid: int) -> tuple[bool, bool]:
 
 
 def others_can_read(path: Path) -> bool:
-    """Whether every user of the machine can open the file, or look into the folder."""
+    """Return True if every local user can open the file or list the folder."""
     path = path.resolve()
     with contextlib.suppress(OSError):
         return bool(path.stat().st_mode & 0o004) and all(parent.stat().st_mode & 0o001 for parent in path.parents)
@@ -95,14 +94,14 @@ def others_can_read(path: Path) -> bool:
 
 
 def others_can_write(path: Path) -> bool:
-    """Whether every user can change the file, or what is in the folder (a group's right is often the owner's own)."""
+    """Return True if the path is world-writable. Group access is ignored, since a group often has only the owner."""
     with contextlib.suppress(OSError):
         return bool(path.stat().st_mode & 0o002)
     return False
 
 
 def disk_encrypted(path: Path) -> bool | None:
-    """Whether the file system lies on an encrypted device (dm-crypt), also below others; None: it has no device."""
+    """Return whether the path is on a dm-crypt device at any layer, or None if it has no block device."""
     with contextlib.suppress(OSError):
         device = path.stat().st_dev
         block = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}")
@@ -114,5 +113,5 @@ def _encrypted(block: Path) -> bool:
     with contextlib.suppress(OSError):
         if (block / "dm" / "uuid").read_text().startswith("CRYPT-"):
             return True
-    below = block / "slaves"
-    return below.is_dir() and any(_encrypted(one) for one in below.iterdir())
+    lower_devices = block / "slaves"
+    return lower_devices.is_dir() and any(_encrypted(device) for device in lower_devices.iterdir())

@@ -1,12 +1,12 @@
-"""Grades how a deployment is protected against the OWASP IoT top ten (2018), from what the doctor has seen.
+"""Grade a deployment's security evidence against the OWASP IoT Top 10 (2018).
 
-Each finding has its evidence, and what fixes it. A category is as good as its worst finding; `not checked` counts only
-when nothing else is known of it.
+Each finding has a grade, its evidence and a fix. A category gets the grade of its worst finding, and is `not checked`
+only if it has no other findings.
 
-    ok           looked at, and in order
-    weak         somebody who is already near (a user of this machine, a thief of the device) gains from it
-    failed       somebody on the network, or any user of this machine, gets in, reads or writes now
-    not checked  with the reason
+    ok           It was checked and no problem was found.
+    weak         An attacker who already has access (a local user, or a thief of the device) can exploit it.
+    failed       Anyone on the network, or any local user, can get in, read or write right now.
+    not checked  The finding says why.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from edgewater.text.doctor_findings import Finding
+from edgewater.text.plurals import count_of
 
 from .evidence import Evidence, ServerPort
 
@@ -35,17 +36,16 @@ CATEGORIES = (
     "insecure default settings",
     "lack of physical hardening",
 )
-"""Number 1 is the first; https://owasp.org/www-project-internet-of-things/."""
+"""The categories in OWASP's order. See https://owasp.org/www-project-internet-of-things/."""
 
 
 def worst(findings: Iterable[Finding]) -> str:
-    """The grade of a category, or of all."""
-    return max((one.status for one in findings), key=_ORDER.index, default=UNCHECKED)
+    return max((finding.status for finding in findings), key=_ORDER.index, default=UNCHECKED)
 
 
 def grade(evidence: Evidence) -> list[Finding]:
-    """All findings, by category; each category has at least one."""
-    judges: tuple[Callable[[Evidence], Iterator[tuple[str, str, str]]], ...] = (
+    """Return all findings, ordered by category. Each category has at least one."""
+    checks: tuple[Callable[[Evidence], Iterator[tuple[str, str, str]]], ...] = (
         _passwords,
         _services,
         _interfaces,
@@ -57,7 +57,9 @@ def grade(evidence: Evidence) -> list[Finding]:
         _defaults,
         _physical,
     )
-    return [Finding(name, *found) for name, judge in zip(CATEGORIES, judges, strict=True) for found in judge(evidence)]
+    return [
+        Finding(name, *result) for name, check in zip(CATEGORIES, checks, strict=True) for result in check(evidence)
+    ]
 
 
 def _named(port: ServerPort) -> str:
@@ -66,16 +68,16 @@ def _named(port: ServerPort) -> str:
 
 _IDENTITY = 'give it a certificate: `edgewater ca issue service:ROLE --out DIR`, then identity = "DIR" in its section'
 _ENROLL = "`edgewater agent enroll TOKEN` makes it, with a token of `edgewater enroll NAME`"
-_LOOPBACK = "let it listen at 127.0.0.1, or "
+_LOOPBACK = "make it listen on 127.0.0.1, or "
 
 
 def _passwords(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
-    asked = [port for port in evidence.ports if port.admits is not None]
-    for port in asked:
+    tested_ports = [port for port in evidence.ports if port.admits is not None]
+    for port in tested_ports:
         if port.admits and port.elsewhere:
             yield FAILED, f"{_named(port)} serves clients without certificate, name and password", _IDENTITY
         elif port.admits:
-            yield OK, f"{_named(port)} asks nobody for a name, and only this machine reaches it", ""
+            yield OK, f"{_named(port)} needs no authentication, and only this machine reaches it", ""
         else:
             yield OK, f"{_named(port)} refuses a client without certificate, name and password", ""
     for process in evidence.processes:
@@ -87,7 +89,7 @@ def _passwords(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
             )
     for file in evidence.secrets_shown:
         yield FAILED, f"{file} holds a password and every user can read it", f"chmod 600 {file}"
-    if not asked:
+    if not tested_ports:
         yield UNCHECKED, "no broker and no log answered", "name a broker: --mqtt URL"
 
 
@@ -112,7 +114,7 @@ def _interfaces(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
             yield (
                 FAILED,
                 f"{_named(port)}: whoever reaches it may call functions; they have no authentication",
-                ('http_host = "127.0.0.1" in [agent], behind a proxy that asks who calls'),
+                ('http_host = "127.0.0.1" in [agent], behind a proxy that authenticates callers'),
             )
         elif port.overhears:
             yield (
@@ -136,8 +138,8 @@ def _updates(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
         yield FAILED, f"every user of this machine can change {path}, which runs here", f"chmod o-w {path}"
     yield (
         WEAK,
-        "functions are files that somebody copies: no signature is checked before one runs",
-        "this release has no signed rollout; copy over a channel that you trust, and keep who may write there few",
+        "functions are deployed by copying files: no signature is checked before one runs",
+        "this release has no signed rollout; copy over a channel that you trust, and restrict write access",
     )
 
 
@@ -154,7 +156,7 @@ def _components(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
         yield OK, f"Python {evidence.python} gets security fixes until {evidence.python_ends}", ""
     yield (
         UNCHECKED,
-        "whether vulnerabilities are known of them: only a service on the network says",
+        "known vulnerabilities of the packages: this needs an online service",
         (f"pipx run pip-audit --path {evidence.packages}"),
     )
 
@@ -170,12 +172,12 @@ def _privacy(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
         else:
             yield OK, f"only its owner and group can read the {folder.what} in {folder.path}", ""
     if evidence.retention == "":
-        yield WEAK, "the lake keeps every row for ever", 'retention = "readings=1y" in [worker], or as long as needed'
+        yield WEAK, "the lake keeps every row forever", 'retention = "readings=1y" in [worker], or as long as needed'
     elif evidence.retention_unmatched:
         tables = ", ".join(evidence.retention_unmatched)
         yield WEAK, f"retention has no effect for: {tables}", "correct it as `edgewater status` suggests"
     elif evidence.retention:
-        yield OK, f"the lake takes rows out: {evidence.retention}", ""
+        yield OK, f"the lake deletes old rows: {evidence.retention}", ""
     if not evidence.folders and evidence.retention is None:
         yield UNCHECKED, "no rows are kept here", ""
 
@@ -186,7 +188,11 @@ def _transfer(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
             yield FAILED, f"{process.part} sends to {url} in plain text", "use mqtts:// and a client certificate"
     if evidence.processes and not any(process.plain_urls for process in evidence.processes):
         count = len(evidence.processes)
-        yield OK, f"none of {count} processes is told to send MQTT to other machines in plain text", ""
+        yield (
+            OK,
+            f"none of {count_of(count, 'process', 'processes')} is set to send MQTT to other machines in plain text",
+            "",
+        )
     for identity in evidence.identities:
         key = f"{identity.path}/key.pem"
         if identity.key_mode is None:
@@ -205,14 +211,14 @@ def _transfer(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
 
 
 def _lifetime(path: str, days_left: float | None) -> tuple[str, str, str]:
-    fix = f"edgewater agent renew --identity {path}; once it has ended, with a new token of `edgewater enroll NAME`"
+    fix = f"edgewater agent renew --identity {path}; once it has expired, with a new token from `edgewater enroll NAME`"
     if days_left is None:
         return FAILED, f"the certificate in {path} cannot be read", fix
     if days_left < 0:
-        return FAILED, f"the certificate in {path} ended {-days_left:.0f} days ago", fix
+        return FAILED, f"the certificate in {path} expired {count_of(round(-days_left), 'day')} ago", fix
     if days_left < DAYS_LEFT_MIN:
-        return WEAK, f"the certificate in {path} ends in {days_left:.0f} days", fix
-    return OK, f"the certificate in {path} is valid for {days_left:.0f} days more", ""
+        return WEAK, f"the certificate in {path} expires in {count_of(round(days_left), 'day')}", fix
+    return OK, f"the certificate in {path} is valid for another {days_left:.0f} days", ""
 
 
 def _management(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
@@ -226,12 +232,13 @@ def _management(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
             "find them; one that is gone for good: `edgewater ca revoke NAME`",
         )
     else:
-        yield OK, f"{evidence.devices_known} devices known, none silent for a day; `edgewater status` lists them", ""
+        devices = count_of(evidence.devices_known, "device")
+        yield OK, f"{devices} known, none silent for a day; `edgewater status` lists them", ""
     if not evidence.identities:
         yield (
             WEAK,
-            "no client certificate is known here: without, a stolen device cannot be shut out alone",
-            ("`edgewater ca init` begins with it; where there is one: --identity DIR"),
+            "no client certificate is known here: without certificates, a stolen device cannot be revoked",
+            "create a CA with `edgewater ca init`; if there is one, give --identity DIR",
         )
     for identity in evidence.identities:
         if not identity.revocations:
@@ -245,16 +252,16 @@ def _management(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
 
 
 def _defaults(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
-    unit = "run them as a user of their own, under systemd: `edgewater agent install`, or User= and NoNewPrivileges=yes"
-    root = [one.part for one in evidence.processes if one.root]
-    free = [one.part for one in evidence.processes if not one.root and not one.restrained]
-    good = [one.part for one in evidence.processes if not one.root and one.restrained]
+    fix = "run them as a user of their own, under systemd: `edgewater agent install`, or User= and NoNewPrivileges=yes"
+    root = [service.part for service in evidence.processes if service.root]
+    unconfined = [service.part for service in evidence.processes if not service.root and not service.restrained]
+    confined = [service.part for service in evidence.processes if not service.root and service.restrained]
     if root:
-        yield WEAK, f"as root: {', '.join(root)}", unit
-    if free:
-        yield WEAK, f"may gain privileges and use every system call: {', '.join(free)}", unit
-    if good:
-        yield OK, f"as a user, without new privileges, with a filter of system calls: {', '.join(good)}", ""
+        yield WEAK, f"as root: {', '.join(root)}", fix
+    if unconfined:
+        yield WEAK, f"may gain privileges and use every system call: {', '.join(unconfined)}", fix
+    if confined:
+        yield OK, f"as a user, without new privileges, with a filter of system calls: {', '.join(confined)}", ""
     for process in evidence.processes:
         if process.function_files:
             yield (
@@ -271,7 +278,7 @@ def _physical(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
         if folder.encrypted:
             yield OK, f"the disk of {folder.path} is encrypted", ""
         elif folder.encrypted is None:
-            yield UNCHECKED, f"the system does not say on which device {folder.path} lies", ""
+            yield UNCHECKED, f"the system does not report which device holds {folder.path}", ""
         else:
-            yield WEAK, f"who takes the disk of {folder.path} reads the {folder.what}", "encrypt it (cryptsetup)"
-    yield UNCHECKED, "debug ports, boot order and the case: no program sees them", ""
+            yield WEAK, f"anyone with the disk of {folder.path} can read the {folder.what}", "encrypt it (cryptsetup)"
+    yield UNCHECKED, "debug ports, boot order and the case: software cannot check these", ""

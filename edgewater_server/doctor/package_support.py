@@ -1,6 +1,6 @@
-"""Whether the installed packages and Python are still looked after, as far as this machine knows.
+"""Check offline whether the installed Python and packages are still supported.
 
-Whether a vulnerability is known, only a service on the network says.
+Known vulnerabilities are not checked, because that needs an online service.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _REQUIREMENT = re.compile(r"([A-Za-z0-9_.-]+)(?:\[[^\]]*\])?\s*([^;]*)")
 
 
 def python_ends() -> str:
-    """YYYY-MM, or an empty text for a Python that this release does not know."""
+    """Return this Python's last month of security fixes as YYYY-MM, or "" if this release does not know it."""
     return PYTHON_ENDS.get(sys.version_info[:2], "")
 
 
@@ -26,27 +26,27 @@ def _numbers(version: str) -> tuple[int, ...]:
 
 
 def within(version: str, bounds: str) -> bool:
-    """Whether a version is within bounds like `<3,>=2.1`, the only kinds that pyproject.toml has."""
-    have = _numbers(version)
-    for bound in filter(None, (one.strip() for one in bounds.split(","))):
-        if bound.startswith(">=") and have < _numbers(bound[2:]):
+    """Return True if `version` satisfies bounds such as `<3,>=2.1`. pyproject.toml uses only these two operators."""
+    installed = _numbers(version)
+    for bound in filter(None, (entry.strip() for entry in bounds.split(","))):
+        if bound.startswith(">=") and installed < _numbers(bound[2:]):
             return False
-        if bound.startswith("<") and have >= _numbers(bound[1:]):
+        if bound.startswith("<") and installed >= _numbers(bound[1:]):
             return False
     return True
 
 
 def outside() -> list[str]:
-    """Installed packages whose version this release was not made for, each with its bounds."""
-    found = []
-    for text in metadata.requires("edgewater") or ():
-        name, bounds = _REQUIREMENT.match(text).groups()  # type: ignore[union-attr]
+    """Return a description of each installed package whose version is outside this release's bounds."""
+    unsupported = []
+    for requirement in metadata.requires("edgewater") or ():
+        name, bounds = _REQUIREMENT.match(requirement).groups()  # type: ignore[union-attr]
         if name == "edgewater":
             continue
         try:
             version = metadata.version(name)
         except metadata.PackageNotFoundError:
-            continue  # of an extra that is not installed
+            continue  # It belongs to an extra that is not installed.
         if not within(version, bounds):
-            found.append(f"{name} {version} (made for {bounds.strip()})")
-    return sorted(set(found))
+            unsupported.append(f"{name} {version} (made for {bounds.strip()})")
+    return sorted(set(unsupported))

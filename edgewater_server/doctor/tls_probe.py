@@ -1,6 +1,6 @@
-"""What a server gives an anonymous client: does it speak TLS, does it serve who shows no certificate and no name?
+"""Test whether a server uses TLS, and whether it serves a client that has no certificate or user name.
 
-It makes a TLS handshake, and one request that changes nothing.
+The probe performs a TLS handshake, then sends a Kafka ApiVersions request or runs `mqtt_probe.py`.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from .mqtt_probe import ANSWER_S, visit
 __all__ = ["probe"]
 
 _API_VERSIONS = struct.pack(">ihhih", 10, 18, 0, 7, -1)
-"""Kafka's first question, version 0, correlation 7, without a client id: its length, then 10 bytes."""
+"""A Kafka ApiVersions request (version 0, correlation id 7, no client id): a length prefix and 10 bytes."""
 
 
 def _anybody() -> ssl.SSLContext:
-    """A context without a certificate of its own that takes whatever the server shows."""
+    """Return a TLS context that has no client certificate and accepts any server certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -29,7 +29,7 @@ def _anybody() -> ssl.SSLContext:
 
 
 def speaks_tls(host: str, port: int) -> bool | None:
-    """Whether the server answers a TLS handshake, also with a refusal; None: it cannot be reached."""
+    """Return whether the server responds with TLS, even if only to reject the client, or None if it is unreachable."""
     try:
         plain = socket.create_connection((host, port), timeout=ANSWER_S)
     except OSError:
@@ -37,7 +37,7 @@ def speaks_tls(host: str, port: int) -> bool | None:
     try:
         secured(plain, _anybody(), host, ANSWER_S).close()
     except ssl.SSLError as error:
-        # An alert is TLS' own way to refuse; anything else was no TLS.
+        # A TLS server rejects a client with an alert. Any other error means that the server does not use TLS.
         return "ALERT" in (error.reason or "")
     except OSError:
         return False
@@ -45,7 +45,7 @@ def speaks_tls(host: str, port: int) -> bool | None:
 
 
 def _log_serves(host: str, port: int, context: ssl.SSLContext | None) -> bool | None:
-    """Whether a server of Kafka's protocol tells an anonymous client what it can do."""
+    """Return whether a Kafka-protocol server answers an anonymous ApiVersions request, or None if it is unreachable."""
     try:
         connection: socket.socket = socket.create_connection((host, port), timeout=ANSWER_S)
     except OSError:
@@ -55,20 +55,21 @@ def _log_serves(host: str, port: int, context: ssl.SSLContext | None) -> bool | 
             connection = secured(connection, context, host, ANSWER_S)
         with connection:
             connection.sendall(_API_VERSIONS)
-            answer = connection.recv(8)
+            response = connection.recv(8)
     except OSError:
         return False
-    return len(answer) == 8 and answer[4:] == struct.pack(">i", 7)
+    return len(response) == 8 and response[4:] == struct.pack(">i", 7)
 
 
 def probe(kind: str, part: str, host: str, port: int, *, elsewhere: bool) -> ServerPort:
-    """What becomes of an anonymous client at `host`:`port`."""
+    """Connect to `host`:`port` as an anonymous client and return the result."""
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     tls = speaks_tls(host, port)
     if tls is None:
         return ServerPort(kind=kind, part=part, address=address, elsewhere=elsewhere, words="does not answer")
     context = _anybody() if tls else None
-    admits, overhears, words = None, None, ""
+    admits = overhears = None
+    words = ""
     if kind == "mqtt":
         admits, overhears, words = visit(host, port, context)
     elif kind == "log":

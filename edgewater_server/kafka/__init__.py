@@ -1,3 +1,3 @@
-"""Apache Kafka in KRaft mode: its jars from Maven Central by a pinned pom, and nodes run on this machine."""
+"""Run Apache Kafka in KRaft mode on this machine, with pinned jars from Maven Central."""
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
-"""The archive of Kafka's loaded classes (Java's application class-data sharing), which halves the work of a start,
-and that is most of the time to recovery when several nodes die.
+"""Create a Java class-data sharing (AppCDS) archive for Kafka, which halves a node's startup work.
 
-Made once for each Kafka and Java by one node in a temporary folder that starts and ends; kept beside the jars. Java
-checks by itself that an archive fits its version and class path, and does without where it does not.
+Startup is most of the recovery time when several nodes die. Without an archive, a node just starts more slowly.
 
-A node without an archive only starts more slowly.
+The archive is created once per Kafka and Java version, by starting and stopping one node in a temporary folder. It is
+cached next to the jars. Java ignores an archive that does not match its version and class path.
 """
 
 from __future__ import annotations
@@ -26,20 +25,20 @@ _log = logging.getLogger(__name__)
 
 
 def shared_options(archive: Path | None) -> list[str]:
-    """Java's options for a start with this archive."""
+    """Return the Java options that load `archive`, or [] for None."""
     return [] if archive is None else ["-Xshare:auto", f"-XX:SharedArchiveFile={archive}"]
 
 
 def training_options(archive: Path) -> list[str]:
-    """Java's options for a process that writes the archive when it ends."""
+    """Return the Java options that make a process write `archive` when it exits."""
     return [f"-XX:ArchiveClassesAtExit={archive}"]
 
 
 def class_archive(java: str, train: Callable[[Path, Path], None]) -> Path | None:
-    """The archive for this `java`; None where it cannot be made, which is logged.
+    """Return the archive for this `java`, creating it if needed. If that fails, log a warning and return None.
 
-    `train(directory, archive)` runs a node in an empty directory with `training_options(archive)` to its orderly end;
-    called only when there is no archive yet. OSError and StopError of it are no reason not to start.
+    `train(directory, archive)` is called only if there is no archive yet. It must start a node in the empty `directory`
+    with the options that write `archive`, and shut it down cleanly. It may raise OSError or StopError.
     """
     digest = hashlib.sha256(java_version_text(java).encode()).hexdigest()[:12]
     path = cache_dir() / f"kafka-{KAFKA_VERSION}-java-{digest}.jsa"
@@ -48,9 +47,9 @@ def class_archive(java: str, train: Callable[[Path, Path], None]) -> Path | None
     _log.info("preparing %s, with which Kafka starts in half the time (about 20 s, once)", path)
     try:
         with tempfile.TemporaryDirectory(prefix="kafka-", dir=path.parent) as folder:
-            made = Path(folder, "classes.jsa")
-            train(Path(folder, "cluster"), made)
-            os.replace(made, path)
+            new_archive = Path(folder, "classes.jsa")
+            train(Path(folder, "cluster"), new_archive)
+            os.replace(new_archive, path)
     except (OSError, StopError) as error:
         _log.warning("Kafka starts without its class archive, so more slowly: %s", error)
         return None

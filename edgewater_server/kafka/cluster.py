@@ -1,18 +1,18 @@
-"""One or three nodes of Apache Kafka on this machine, as children of one process that ends them with itself.
+"""Run one or three Apache Kafka nodes on this machine, as children of one supervising process.
 
     edgewater kafka run --dir DIR --port 0 --run-dir RUN
 
-Start-up, in order: 1. ports are chosen and written to DIR/cluster.json, 2. each node's directory is formatted once,
-3. the nodes start, 4. when each has said that it serves clients, the status file `kafka` appears in RUN.
+At startup, the ports are chosen and written to DIR/cluster.json, new node directories are formatted, and the nodes are
+started. Once every node has logged that it serves clients, the status file `kafka` appears in RUN. A lock ensures that
+only one cluster runs in a directory.
 
-One cluster a directory (a lock, held while it runs).
+Guarantees: durability is Kafka's own (acks=all and min.insync.replicas). A directory keeps its cluster id and ports, so
+after `kill -9` the same command restores the same log at the same address. The nodes die with this process even if it
+is killed, through Linux's parent-death signal.
 
-**Delivery**: Kafka's own (acks=all and min.insync.replicas). A directory keeps its cluster id and its ports, so after
-`kill -9` the same command brings back the same log at the same address. The nodes die with this process, also when it
-is killed (Linux: parent-death signal).
-**Bounds**: each node's heap (`heap_mib`) and log files (rolled at 10 MB); a node not ready in `ready_timeout_s` ends
-them all. A node that ends by itself is started again after 1 to 30 s (`restart`), as long as it takes; its ends are
-counted in the status.
+Limits: each node has a heap of `heap_mib`, and its log files roll at 10 MB. If a node is not ready within
+`ready_timeout_s`, all are stopped. With `restart`, a node that exits is restarted after 1 to 30 s, indefinitely, and
+its exits are counted in the status file.
 """
 
 from __future__ import annotations
@@ -56,35 +56,35 @@ _END_TIMEOUT_S = 20.0
 _STATUS_INTERVAL_S = 0.5
 _RESTART_S = (1.0, 30.0)
 _STEADY_S = 60.0
-"""After that long a node counts as well again."""
+"""A node's restart backoff is reset once it has run for this long."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class KafkaSettings:
-    """How many nodes, where, and how large."""
+    """The number of Kafka nodes, their address and their size."""
 
     host: str = setting("127.0.0.1", help="address to listen on")
     identity: str = setting(
         "",
-        help="folder of the nodes' key, certificate (service:log) and authorities: TLS, and rights for each service; "
-        "empty: plain text, on this machine only",
+        help="folder with the nodes' key, certificate (service:log) and CA certificates; enables TLS and per-service "
+        "ACLs; empty: plain text, on this machine only",
     )
     port: int = setting(
         0, help="port of the first node (0: a free one, kept in the directory)", minimum=0, maximum=65533
     )
     nodes: int = setting(1, help="nodes: 1, or 3 to replicate", minimum=1, maximum=3)
     heap_mib: int = setting(384, help="Java heap of each node in MiB", minimum=128, maximum=65536)
-    restart: bool = setting(True, help="start a node again that has ended by itself")
+    restart: bool = setting(True, help="restart a node that exits unexpectedly")
     ready_timeout_s: float = setting(120.0, help="seconds to wait until the nodes serve clients", minimum=1)
 
 
 def _end_with_parent() -> None:
-    """Runs in the child between fork and exec: SIGKILL when the parent is gone."""
+    """Ask the kernel for SIGKILL when the parent exits. This runs in the child between fork and exec."""
     _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _check_identity(settings: KafkaSettings) -> None:
-    """SettingsError when nodes with this certificate would not be let in by each other."""
+    """Raise SettingsError if nodes with this certificate would not accept each other."""
     from stream_jobs.kafka_client.acls import SUPER_USERS
 
     name = checked_name(settings.identity, settings.host)
@@ -95,12 +95,12 @@ def _check_identity(settings: KafkaSettings) -> None:
 
 
 class Cluster:
-    """The nodes in one directory. `start` returns when all serve clients; `stop` ends them."""
+    """The Kafka nodes in one directory."""
 
     def __init__(self, directory: Path, settings: KafkaSettings, training: Path | None = None) -> None:
-        """`training`: where its nodes write the archive of their classes when they end."""
+        """If `training` is given, the nodes write their class-data archive to that path when they exit."""
         if settings.nodes == 2:
-            raise SettingsError("nodes is 2, which cannot lose one either; use 1 or 3")
+            raise SettingsError("nodes is 2, which tolerates no more failures than 1; use 1 or 3")
         java = java_command()
         if java is None:
             raise StopError(f"Kafka needs Java {JAVA_VERSION_MIN} or newer; apt-get install openjdk-17-jre-headless")
@@ -122,18 +122,18 @@ class Cluster:
 
     @property
     def bootstrap_servers(self) -> str:
-        """Addresses of all nodes, as clients take them."""
+        """The comma-separated addresses of all nodes."""
         return ",".join(f"{self._settings.host}:{node.port}" for node in self.nodes)
 
     @property
     def pids(self) -> dict[int, int]:
-        """Node number -> process id, of the nodes that run."""
+        """The process id of each running node, by node number."""
         return {number: process.pid for number, process in self._processes.items() if process.poll() is None}
 
     def start(self, stopping: Callable[[], bool] = lambda: False) -> None:
-        """Format what is new, start every node, and wait until each serves clients.
+        """Format new nodes, start all nodes, and wait until they serve clients or `stopping` returns True.
 
-        Raises StopError when a node ends or is not ready in time; `stopping` ends the wait early.
+        Raise StopError if a node exits or is not ready in time.
         """
         self.prepare()
         for node in self.nodes:
@@ -150,12 +150,12 @@ class Cluster:
             time.sleep(0.05)
 
     def prepare(self) -> None:
-        """Make the archive of classes, unless there is one already (or this start makes one)."""
+        """Create the class-data archive, unless it exists or this cluster is the one that creates it."""
         if self._training is None and not self._options:
             self._options = shared_options(class_archive(self._java, self._train))
 
     def start_node(self, number: int) -> None:
-        """Start one node (again)."""
+        """Start or restart one node."""
         folder = self._folder(number)
         (folder / "log").mkdir(exist_ok=True)
         (folder / "log" / "server.log").unlink(missing_ok=True)
@@ -166,17 +166,17 @@ class Cluster:
                 stdout=output,
                 stderr=output,
                 cwd=folder,
-                # Safe here: nothing in this process holds a lock that the two calls in the child would need.
+                # This is safe, because no thread here holds a lock that the child needs before exec.
                 preexec_fn=_end_with_parent,  # noqa: PLW1509
             )
 
     def kill_node(self, number: int) -> None:
-        """kill -9 of one node."""
+        """Kill one node with SIGKILL and wait for it to exit."""
         self._processes[number].kill()
         self._processes[number].wait()
 
     def stop(self) -> None:
-        """SIGTERM for every node, SIGKILL for those that are not gone in time."""
+        """Send SIGTERM to all nodes, then SIGKILL to those that do not exit in time."""
         for process in self._processes.values():
             process.terminate()
         deadline = time.monotonic() + _END_TIMEOUT_S
@@ -188,7 +188,7 @@ class Cluster:
                 process.wait()
 
     def _train(self, directory: Path, archive: Path) -> None:
-        """One node that writes the archive of its classes."""
+        """Start and stop a single node, so that it writes the class-data archive."""
         cluster = Cluster(directory, KafkaSettings(ready_timeout_s=self._settings.ready_timeout_s), training=archive)
         cluster.start()
         cluster.stop()
@@ -197,20 +197,20 @@ class Cluster:
         return self._directory / f"node-{number}"
 
     def _identity(self) -> tuple[str, tuple[Node, ...]]:
-        """Cluster id and nodes of this directory: as written the first time, else new and written now."""
+        """Return the cluster id and nodes from cluster.json, choosing and writing them on first use."""
         path = self._directory / "cluster.json"
         if path.exists():
-            found = json.loads(path.read_text("utf-8"))
-            nodes = tuple(Node(**one) for one in found["nodes"])
+            stored = json.loads(path.read_text("utf-8"))
+            nodes = tuple(Node(**fields) for fields in stored["nodes"])
             if len(nodes) != self._settings.nodes or self._settings.port not in (0, nodes[0].port):
                 raise SettingsError(
-                    f"{path} is a cluster of {len(nodes)} at port {nodes[0].port}, asked: {self._settings.nodes}"
+                    f"{path} is a cluster of {len(nodes)} at port {nodes[0].port}, requested: {self._settings.nodes}"
                     f" at port {self._settings.port}; use those settings or another directory"
                 )
-            return found["cluster_id"], nodes
+            return stored["cluster_id"], nodes
         count = self._settings.nodes
-        first = any_free_ports(self._settings.host, 2 * count)
-        ports = [*range(first, first + 2 * count)]
+        first_port = any_free_ports(self._settings.host, 2 * count)
+        ports = [*range(first_port, first_port + 2 * count)]
         if self._settings.port:
             ports[:count] = range(self._settings.port, self._settings.port + count)
         nodes = tuple(Node(number=i + 1, port=ports[i], controller_port=ports[count + i]) for i in range(count))
@@ -239,7 +239,7 @@ class Cluster:
         ]
 
     def _format(self, node: Node) -> None:
-        """Write the properties, and format the directory unless that has happened."""
+        """Write the node's properties, and format its data directory unless it is already formatted."""
         folder = self._folder(node.number)
         data_dir = folder / "data"
         data_dir.mkdir(parents=True, exist_ok=True)
@@ -255,7 +255,7 @@ class Cluster:
                 *self._java_line(folder),
                 "kafka.tools.StorageTool",
                 "format",
-                # One word: an id may begin with a dash, which would be taken for an option.
+                # This must be one argument: an id may start with a dash and would then be parsed as an option.
                 f"--cluster-id={self.cluster_id}",
                 "--config",
                 str(folder / "server.properties"),
@@ -271,7 +271,7 @@ class Cluster:
             raise StopError(f"Kafka could not format {data_dir}: {(result.stderr + result.stdout).strip()[-500:]}")
 
     def _tls(self, node: Node, folder: Path) -> dict[str, str]:
-        """The settings of TLS, and the file that they name: Kafka wants key and certificate in one."""
+        """Write the key and certificate into one file, as Kafka requires, and return the TLS properties."""
         from stream_jobs.kafka_client.acls import SUPER_USERS
 
         identity = Path(self._settings.identity).expanduser().resolve()
@@ -282,16 +282,16 @@ class Cluster:
         return tls_properties(node, self._settings.host, path, identity / AUTHORITIES, SUPER_USERS)
 
     def _serves(self, node: Node) -> bool:
-        """Whether `node` has logged that it is ready; raises StopError when it has ended."""
+        """Return True if `node` has logged that it is ready. Raise StopError if it has exited."""
         process = self._processes[node.number]
         if process.poll() is not None:
             self.stop()
-            raise StopError(f"Kafka node {node.number} ended with {process.returncode}; {self._last_words()}")
+            raise StopError(f"Kafka node {node.number} exited with {process.returncode}; {self._last_words()}")
         log = self._folder(node.number) / "log" / "server.log"
         return log.exists() and _READY in log.read_text("utf-8", "replace")
 
     def _last_words(self) -> str:
-        """Where the logs are, and the end of the first node's."""
+        """Return the location and the last lines of the first node's logs, for an error message."""
         folder = self._folder(1) / "log"
         text = ""
         for name in ("server.log", "output.log"):
@@ -301,7 +301,7 @@ class Cluster:
 
 
 class Restarts:
-    """Which ended nodes are due to be started again: each after a pause that doubles while it keeps ending."""
+    """Schedules the restarts of exited nodes, with a delay that doubles while a node keeps exiting."""
 
     def __init__(self) -> None:
         self.ends: Counter[int] = Counter()
@@ -309,10 +309,10 @@ class Restarts:
         self._backoffs: dict[int, Backoff] = {}
         self._due_s: dict[int, float] = {}
 
-    def due(self, ended: Iterable[int], now_s: float) -> list[int]:
-        """Those of the nodes that have `ended` whose pause is over; they count as started."""
-        found = []
-        for number in ended:
+    def due(self, exited: Iterable[int], now_s: float) -> list[int]:
+        """Return the `exited` nodes whose delay has passed, and record them as restarted."""
+        due_nodes = []
+        for number in exited:
             if number not in self._due_s:
                 self.ends[number] += 1
                 backoff = self._backoffs.setdefault(number, Backoff(*_RESTART_S))
@@ -322,16 +322,18 @@ class Restarts:
             if now_s >= self._due_s[number]:
                 del self._due_s[number]
                 self._started_at_s[number] = now_s
-                found.append(number)
-        return found
+                due_nodes.append(number)
+        return due_nodes
 
 
 def run(directory: Path, run_dir: Path | None, settings: KafkaSettings) -> int:
-    """Run the nodes in the foreground until SIGTERM or SIGINT (status 0), or without `restart` until no node runs any
-    more (status 1)."""
-    ending = threading.Event()
+    """Run the nodes in the foreground and return the exit status.
+
+    The status is 0 after SIGTERM or SIGINT, and 1 if `restart` is off and all nodes have exited.
+    """
+    stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: ending.set())
+        signal.signal(number, lambda *_: stopping.set())
     lock = DirectoryLock(directory)
     if settings.identity:
         settings = replace(settings, identity=str(Path(settings.identity).expanduser().resolve()))
@@ -339,13 +341,13 @@ def run(directory: Path, run_dir: Path | None, settings: KafkaSettings) -> int:
     status = StatusFile(run_dir, "kafka")
     restarts = Restarts()
     try:
-        cluster.start(ending.is_set)
-        if settings.identity and not ending.is_set():
+        cluster.start(stopping.is_set)
+        if settings.identity and not stopping.is_set():
             from stream_jobs.kafka_client.acls import grant
 
             grant(cluster.bootstrap_servers, settings.identity)
         _log.info("Kafka serves clients at %s", cluster.bootstrap_servers)
-        while not ending.is_set():
+        while not stopping.is_set():
             status.write(
                 host=settings.host,
                 port=cluster.nodes[0].port,
@@ -355,14 +357,14 @@ def run(directory: Path, run_dir: Path | None, settings: KafkaSettings) -> int:
                 pids={str(number): pid for number, pid in cluster.pids.items()},
                 ends={str(number): count for number, count in restarts.ends.items()},
             )
-            ended = [node.number for node in cluster.nodes if node.number not in cluster.pids]
-            for node_number in restarts.due(ended, time.monotonic()) if settings.restart else ():
-                _log.warning("node %d ended; starting it again", node_number)
+            exited = [node.number for node in cluster.nodes if node.number not in cluster.pids]
+            for node_number in restarts.due(exited, time.monotonic()) if settings.restart else ():
+                _log.warning("node %d exited; restarting it", node_number)
                 cluster.start_node(node_number)
-            if len(ended) == len(cluster.nodes) and not settings.restart:
+            if len(exited) == len(cluster.nodes) and not settings.restart:
                 _log.error("no Kafka node runs any more; see the logs under %s", directory)
                 return 1
-            ending.wait(_STATUS_INTERVAL_S)
+            stopping.wait(_STATUS_INTERVAL_S)
         return 0
     finally:
         cluster.stop()

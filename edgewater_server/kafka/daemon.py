@@ -1,10 +1,15 @@
-"""`edgewater kafka up|down|status`: the cluster of `kafka run` in the background, kept by its directory.
+"""Run the cluster of `edgewater kafka run` in the background: `edgewater kafka up`, `down` and `status`.
 
-    DIR/node-*  DIR/run/kafka.json (status)  DIR/kafka.log (the words of the process that keeps the nodes)
+A cluster is identified by its directory:
 
-**Delivery**: `up` returns when all nodes serve clients; a second one changes nothing, or waits for the first. `down`
-ends the nodes in order, as SIGTERM does, and kills what has not ended in DOWN_TIMEOUT_S.
-**Bounds**: one cluster a directory; `up` waits at most `ready_timeout_s` and START_S.
+    DIR/node-*          the nodes' data and logs
+    DIR/run/kafka.json  the status file
+    DIR/kafka.log       the output of the supervising process
+
+Guarantees: `up` returns when all nodes serve clients. A second `up` changes nothing, and waits if the first is still
+starting. `down` shuts the nodes down cleanly with SIGTERM, and kills them after DOWN_TIMEOUT_S.
+
+Limits: a directory holds one cluster. `up` waits at most `ready_timeout_s` plus STARTUP_ALLOWANCE_S.
 """
 
 from __future__ import annotations
@@ -23,6 +28,7 @@ from edgewater.errors import SettingsError, StopError
 from edgewater.system.process_state import is_alive
 from edgewater.system.status_file import read_status
 from edgewater.text.escaping import escaped
+from edgewater.text.plurals import count_of
 from edgewater.text.units import age
 from edgewater_server.status.data_directory import holder
 
@@ -38,32 +44,36 @@ _TAIL_CHARACTERS = 1000
 
 
 def running(directory: Path) -> dict[str, Any] | None:
-    """The status of the cluster in `directory`, or None when none serves clients there."""
+    """Return the status of the cluster in `directory`, or None if no cluster serves clients there."""
     try:
-        found = read_status(directory / "run", "kafka")
+        status = read_status(directory / "run", "kafka")
     except OSError as error:
         raise StopError(f"{directory / 'run' / 'kafka.json'} cannot be read ({error}); remove it") from None
-    if found is None or not is_alive(int(found["pid"]), float(found["at"])):
+    if status is None or not is_alive(int(status["pid"]), float(status["at"])):
         return None
-    return found
+    return status
 
 
 def up(
-    directory: Path, settings: KafkaSettings, command: Sequence[str], asked: Mapping[str, object]
+    directory: Path, settings: KafkaSettings, command: Sequence[str], requested: Mapping[str, object]
 ) -> tuple[dict[str, Any], bool]:
-    """(the status, whether this call started it). `command` runs the cluster in the foreground; `asked` are the
-    settings that somebody gave.
+    """Start the cluster unless it is running, and return its status and whether this call started it.
 
-    SettingsError when one with other settings runs there; StopError when it does not come up.
+    `command` runs the cluster in the foreground. `requested` holds the settings that the user gave explicitly.
+
+    Raises:
+        SettingsError: A cluster with different settings is running in `directory`.
+        StopError: The cluster did not start.
     """
-    found, timeout_s = running(directory), settings.ready_timeout_s + START_S
+    status = running(directory)
+    timeout_s = settings.ready_timeout_s + START_S
     log = directory / "kafka.log"
-    starting = holder(directory) if found is None else None
-    if starting is not None:
-        found = _started(directory, starting, lambda: holder(directory) == starting, timeout_s, log)
-    if found is not None:
-        _check_same(directory, found, asked)
-        return found, False
+    starting_pid = holder(directory) if status is None else None
+    if starting_pid is not None:
+        status = _started(directory, starting_pid, lambda: holder(directory) == starting_pid, timeout_s, log)
+    if status is not None:
+        _check_same(directory, status, requested)
+        return status, False
     directory.mkdir(parents=True, exist_ok=True)
     (directory / "run" / "kafka.json").unlink(missing_ok=True)
     with log.open("wb") as output:
@@ -71,92 +81,94 @@ def up(
             command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
         )
     try:
-        found = _started(directory, process.pid, lambda: process.poll() is None, timeout_s, log)
+        status = _started(directory, process.pid, lambda: process.poll() is None, timeout_s, log)
     except BaseException:
-        # Also Ctrl-C: what this call began does not go on behind its back. The nodes die with their process.
+        # This includes Ctrl-C: do not leave a half-started cluster behind. The nodes die with their parent.
         process.kill()
         process.wait()
         raise
-    process.returncode = 0  # it goes on by itself: nobody here will wait for its end
-    return found, True
+    process.returncode = 0  # The process keeps running, and nothing here will wait for it.
+    return status, True
 
 
-def _check_same(directory: Path, found: Mapping[str, Any], asked: Mapping[str, object]) -> None:
-    has = {**found["settings"], "port": found["port"]}
-    other = {
+def _check_same(directory: Path, status: Mapping[str, Any], requested: Mapping[str, object]) -> None:
+    actual = {**status["settings"], "port": status["port"]}
+    conflicts = {
         name: value
-        for name, value in asked.items()
-        if str(value).lower() != str(has.get(name)).lower() and (name, str(value)) != ("port", "0")
+        for name, value in requested.items()
+        if str(value).lower() != str(actual.get(name)).lower() and (name, str(value)) != ("port", "0")
     }
-    if other:
-        said = ", ".join(f"{name} {has.get(name)} (asked: {value})" for name, value in other.items())
+    if conflicts:
+        details = ", ".join(f"{name} {actual.get(name)} (requested: {value})" for name, value in conflicts.items())
         raise SettingsError(
-            f"a cluster runs in {directory} (process {found['pid']}) with {said}; end it first: edgewater kafka down "
-            f"--dir {directory}"
+            f"a cluster runs in {directory} (process {status['pid']}) with {details}; stop it first: edgewater kafka "
+            f"down --dir {directory}"
         )
 
 
-def _started(directory: Path, pid: int, lives: Callable[[], bool], timeout_s: float, log: Path) -> dict[str, Any]:
+def _started(directory: Path, pid: int, is_running: Callable[[], bool], timeout_s: float, log: Path) -> dict[str, Any]:
     deadline_s = time.monotonic() + timeout_s
     while time.monotonic() < deadline_s:
-        found = running(directory)
-        if found is not None and found["pid"] == pid:
-            return found
-        if not lives():
-            words = log.read_text("utf-8", "replace")[-_TAIL_CHARACTERS:].strip() if log.exists() else ""
-            raise StopError(f"Kafka did not start; see {log}:\n{words}")
+        status = running(directory)
+        if status is not None and status["pid"] == pid:
+            return status
+        if not is_running():
+            log_tail = log.read_text("utf-8", "replace")[-_TAIL_CHARACTERS:].strip() if log.exists() else ""
+            raise StopError(f"Kafka did not start; see {log}:\n{log_tail}")
         time.sleep(_POLL_S)
     raise StopError(f"Kafka was not ready in {timeout_s:g} s; see {log} and {directory}/node-*/log/server.log")
 
 
 def down(directory: Path) -> bool:
-    """End the cluster in `directory`, also one that is starting; False when none is there. Returns when it has ended;
-    StopError when it cannot be ended."""
+    """Stop the cluster in `directory`, even if it is still starting, and wait until it has exited.
+
+    Return False if there is none. Raise StopError if it cannot be stopped.
+    """
     pid = holder(directory)
     if pid is None:
         return False
-    for number, timeout_s in ((signal.SIGTERM, DOWN_TIMEOUT_S), (signal.SIGKILL, KILL_TIMEOUT_S)):
+    for signal_number, timeout_s in ((signal.SIGTERM, DOWN_TIMEOUT_S), (signal.SIGKILL, KILL_TIMEOUT_S)):
         with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, number)
+            os.kill(pid, signal_number)
         deadline_s = time.monotonic() + timeout_s
         while time.monotonic() < deadline_s:
-            # The lock goes with the process, however it ends; its nodes are told by the kernel.
+            # The lock is released however the process exits, and the kernel then kills its nodes.
             if holder(directory) != pid:
                 (directory / "run" / "kafka.json").unlink(missing_ok=True)
                 return True
             time.sleep(_POLL_S)
-    raise StopError(f"process {pid}, which keeps Kafka in {directory}, does not end; see what holds it (ps {pid})")
+    raise StopError(f"process {pid}, which runs Kafka in {directory}, does not exit; check why (ps {pid})")
 
 
 def show(directory: Path, *, as_json: bool) -> int:
-    """Print how the cluster is; the exit status."""
+    """Print the cluster's status and return the exit status, which is 1 if there is any problem."""
     from edgewater_server.cli.cluster import look, output
 
-    found = running(directory)
-    if found is None:
+    status = running(directory)
+    if status is None:
         print(json.dumps({"running": False}) if as_json else f"no Kafka runs in {directory}")
         return 1
     nodes = [
-        {"node": number, "port": port, "pid": found["pids"].get(number), "ends": found["ends"].get(number, 0)}
-        for number, port in found["ports"].items()
+        {"node": number, "port": port, "pid": status["pids"].get(number), "ends": status["ends"].get(number, 0)}
+        for number, port in status["ports"].items()
     ]
-    problems = [f"node {one['node']} does not run; it is started again by itself" for one in nodes if not one["pid"]]
+    problems = [f"node {node['node']} is not running; it will be restarted" for node in nodes if not node["pid"]]
     cluster: dict[str, Any] | None = None
     try:
-        cluster = look(found["bootstrap_servers"], found["settings"].get("identity", ""))
+        cluster = look(status["bootstrap_servers"], status["settings"].get("identity", ""))
     except StopError as error:
         problems.append(str(error))
     if as_json:
-        document = {"running": True, "pid": found["pid"], "bootstrap_servers": found["bootstrap_servers"]}
+        document = {"running": True, "pid": status["pid"], "bootstrap_servers": status["bootstrap_servers"]}
         print(json.dumps({**document, "nodes": nodes, "problems": problems, "cluster": cluster}, indent=2))
     else:
-        up_for = age(time.time() - float(found["started_at"]))
-        print(f"{found['bootstrap_servers']}   process {found['pid']}, up for {up_for}")
+        up_for = age(time.time() - float(status["started_at"]))
+        print(f"{status['bootstrap_servers']}   process {status['pid']}, up for {up_for}")
         for problem in problems:
             print(f"problem: {escaped(problem)}")
-        for one in nodes:
-            process = f"process {one['pid']}" if one["pid"] else "not running"
-            print(f"  node {one['node']}  port {one['port']}  {process}  ended by itself {one['ends']} times")
+        for node in nodes:
+            process = f"process {node['pid']}" if node["pid"] else "not running"
+            print(f"  node {node['node']}  port {node['port']}  {process}  exited {count_of(node['ends'], 'time')}")
         if cluster is not None:
             print()
             output(cluster)

@@ -1,9 +1,10 @@
-"""The jars of Apache Kafka: fetched once from Maven Central by the pinned pom, kept in a cache folder.
+"""Download Apache Kafka's jars from Maven Central, as pinned in pom.xml, and cache them. Also locate Java.
 
-**Delivery**: jars are copied into a temporary folder beside the cache and renamed into place when all are there, so a
-broken fetch leaves nothing that looks whole, and only when they are the very files of jars.sha256: Maven compares what
-it fetches with sums of the same server only. **Bounds**: one folder of about 45 MB for each version of Kafka; a fetch
-ends after FETCH_TIMEOUT_S.
+Guarantees: the jars are downloaded into a temporary folder and renamed into place, so a failed download leaves nothing
+that looks complete. They must first match jars.sha256, because Maven verifies them only against checksums from the same
+server.
+
+Limits: each Kafka version takes about 45 MB. A download times out after FETCH_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -32,46 +33,48 @@ __all__ = [
 ]
 
 KAFKA_VERSION = "4.4.0"
-"""The newest release on Maven Central when it was pinned; the pom names the same (a test compares them)."""
+"""The newest release on Maven Central at the time of pinning. A test checks that pom.xml names the same version."""
 JAVA_VERSION_MIN = 17
 FETCH_TIMEOUT_S = 600.0
 
 _log = logging.getLogger(__name__)
 _POM = Path(__file__).with_name("pom.xml")
 _SUMS = Path(__file__).with_name("jars.sha256")
-"""As sha256sum writes it: made anew in the folder of jars when the pom changes (`sha256sum *.jar`). Maven itself, its
-plugins and the jars of the tests are not in it."""
+"""The jars' checksums. After changing pom.xml, regenerate the file with `sha256sum *.jar` in the jars' folder.
+
+It does not cover Maven itself, its plugins or the jars that tests use.
+"""
 
 
 def cache_dir() -> Path:
-    """Where fetched parts are kept: $EDGEWATER_CACHE_DIR, else $XDG_CACHE_HOME/edgewater, else ~/.cache/edgewater."""
-    named = os.environ.get("EDGEWATER_CACHE_DIR")
-    if named:
-        return Path(named)
+    """Return the download cache: $EDGEWATER_CACHE_DIR, else $XDG_CACHE_HOME/edgewater, else ~/.cache/edgewater."""
+    configured = os.environ.get("EDGEWATER_CACHE_DIR")
+    if configured:
+        return Path(configured)
     base = os.environ.get("XDG_CACHE_HOME")
     return (Path(base) if base else Path.home() / ".cache") / "edgewater"
 
 
 def jars_dir() -> Path:
-    """The folder of this version's jars; it exists only when they are all there."""
+    """Return the folder of this version's jars. It exists only once all of them have been downloaded."""
     return cache_dir() / f"kafka-{KAFKA_VERSION}"
 
 
 def java_command() -> str | None:
-    """The `java` of version 17 or newer ($JAVA_HOME first, then PATH), or None."""
+    """Return the path of a Java 17 or newer, searching $JAVA_HOME and then PATH, or None if there is none."""
     home = os.environ.get("JAVA_HOME")
     candidates = [str(Path(home, "bin", "java"))] if home else []
     for candidate in [*candidates, "java"]:
-        found = shutil.which(candidate)
-        if found is not None and _java_version(found) >= JAVA_VERSION_MIN:
-            return found
+        path = shutil.which(candidate)
+        if path is not None and _java_version(path) >= JAVA_VERSION_MIN:
+            return path
     return None
 
 
 @functools.cache
 def java_version_text(java: str) -> str:
-    """What `java -version` prints: version, vendor and build."""
-    # With options in this variable it would print those too.
+    """Return the output of `java -version`, which has the version, vendor and build."""
+    # Java would also print any options in this variable.
     environment = {name: value for name, value in os.environ.items() if name != "JDK_JAVA_OPTIONS"}
     result = subprocess.run(
         [java, "-version"],
@@ -86,13 +89,13 @@ def java_version_text(java: str) -> str:
 
 
 def _java_version(java: str) -> int:
-    """Major version that `java -version` reports, 0 when it does not say."""
-    found = re.search(r'version "(\d+)', java_version_text(java))
-    return int(found.group(1)) if found else 0
+    """Return the major version that `java -version` reports, or 0 if it reports none."""
+    match = re.search(r'version "(\d+)', java_version_text(java))
+    return int(match.group(1)) if match else 0
 
 
 def missing_parts() -> list[str]:
-    """What this machine lacks to run Kafka, each with the command that installs it; empty when it can."""
+    """Return the programs that this machine lacks to run Kafka, each with the command that installs it."""
     missing = []
     if java_command() is None:
         missing.append(f"Java {JAVA_VERSION_MIN} or newer (apt-get install openjdk-17-jre-headless)")
@@ -102,14 +105,16 @@ def missing_parts() -> list[str]:
 
 
 def class_path() -> str:
-    """Java's class path of the fetched jars (fetches them when they are not there)."""
+    """Return the Java class path of Kafka's jars, downloading them if necessary."""
     return str(fetch_jars() / "*")
 
 
 def fetch_jars() -> Path:
-    """The folder of jars, after fetching them when needed.
+    """Return the folder of jars, downloading them if necessary.
 
-    Raises StopError when Maven is missing, RetryError when Maven Central did not answer or sent something damaged.
+    Raises:
+        StopError: Maven is missing, or the jars do not match the pinned checksums.
+        RetryError: Maven Central did not respond or sent a damaged file.
     """
     target = jars_dir()
     if target.is_dir():
@@ -121,7 +126,7 @@ def fetch_jars() -> Path:
     with tempfile.TemporaryDirectory(prefix="kafka-", dir=target.parent) as folder:
         _run_maven(Path(folder))
         check_sums(Path(folder, "jars"), _SUMS.read_text("utf-8"))
-        # A second process may have been quicker; both copies are the same.
+        # Another process may have finished first. Both copies are identical.
         if not target.is_dir():
             try:
                 Path(folder, "jars").rename(target)
@@ -132,23 +137,23 @@ def fetch_jars() -> Path:
 
 
 def check_sums(folder: Path, sums: str) -> None:
-    """StopError when a jar in `folder` is missing, is not named in `sums`, or is another file than that."""
-    wanted = {name: digest for digest, name in (line.split() for line in sums.splitlines())}
-    found = {}
+    """Raise StopError if a jar in `folder` is missing, is not listed in `sums` or has a different checksum."""
+    expected = {name: digest for digest, name in (line.split() for line in sums.splitlines())}
+    actual = {}
     for path in folder.iterdir():
         with path.open("rb") as file:
-            found[path.name] = hashlib.file_digest(file, "sha256").hexdigest()
-    wrong = sorted(name for name in {*wanted, *found} if wanted.get(name) != found.get(name))
+            actual[path.name] = hashlib.file_digest(file, "sha256").hexdigest()
+    wrong = sorted(name for name in {*expected, *actual} if expected.get(name) != actual.get(name))
     if wrong:
         raise StopError(
             f"what Maven fetched is not what was pinned: {', '.join(wrong[:5])}{' ...' if len(wrong) > 5 else ''}; "
-            "nothing of it is used. Try again; if it stays so, the repository that Maven asks serves other files: "
+            "none of it is used. Try again; if this persists, Maven's repository serves different files: please "
             "report it"
         )
 
 
 def _run_maven(folder: Path) -> None:
-    """Copy the jars into `folder`/jars, with a local repository that goes away with `folder`."""
+    """Download the jars into `folder`/jars, using a temporary local Maven repository inside `folder`."""
     command = [
         "mvn",
         "--batch-mode",

@@ -1,9 +1,7 @@
-"""The `server.properties` of each node of a small KRaft cluster on one machine, decided without touching anything.
+"""Compute the `server.properties` of each node of a small KRaft cluster on one machine. This module does no I/O.
 
-Every node is broker and controller at once. One node is what a laptop or a test needs; three replicate
-(`min.insync.replicas` 2, unclean election off), so that one may be lost.
-
-With one node, loss of its disk is loss of the log.
+Every node is both broker and controller. One node is enough for a laptop or a test, but losing its disk loses the log.
+Three nodes replicate (`min.insync.replicas` is 2 and unclean leader election is off), so one of them can be lost.
 """
 
 from __future__ import annotations
@@ -15,12 +13,13 @@ from pathlib import Path
 __all__ = ["Node", "node_properties", "tls_properties"]
 
 _NAME = "RULE:^CN=([^,+]+)(,.*)?$/$1/,DEFAULT"
-"""The principal is the certificate's common name, colon and all; a subject that begins otherwise has no rights."""
+"""The principal is the certificate's common name, including any colon. A subject not starting with CN gets no access.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Node:
-    """One node: its number from 1, the port for clients and the one for the controllers' Raft."""
+    """A node's number (from 1), its client port and its controller (Raft) port."""
 
     number: int
     port: int
@@ -28,10 +27,10 @@ class Node:
 
 
 def node_properties(node: Node, nodes: Sequence[Node], host: str, data_dir: Path) -> dict[str, str]:
-    """Kafka's settings for `node` of `nodes`, with its data in `data_dir`."""
+    """Return Kafka's settings for `node`, which is one of `nodes` and stores its data in `data_dir`."""
     replicas = min(3, len(nodes))
     in_sync = 2 if replicas == 3 else 1
-    voters = ",".join(f"{one.number}@{host}:{one.controller_port}" for one in nodes)
+    voters = ",".join(f"{voter.number}@{host}:{voter.controller_port}" for voter in nodes)
     return {
         "process.roles": "broker,controller",
         "node.id": str(node.number),
@@ -56,17 +55,18 @@ def node_properties(node: Node, nodes: Sequence[Node], host: str, data_dir: Path
         "share.coordinator.state.topic.num.partitions": "1",
         "share.coordinator.state.topic.replication.factor": str(replicas),
         "share.coordinator.state.topic.min.isr": str(in_sync),
-        # Members that died are noticed in seconds, and a group of one does not wait for others to join.
+        # Dead group members are detected within seconds, and the first member does not wait for others to join.
         "group.min.session.timeout.ms": "1000",
         "group.initial.rebalance.delay.ms": "0",
-        # A killed node's partitions get another leader, and it may come back, when its session is over: 9 s by default.
+        # A killed node's partitions get a new leader, and the node can rejoin, only once its session expires. The
+        # default is 9 s.
         "broker.session.timeout.ms": "2000",
         "broker.heartbeat.interval.ms": "400",
-        # Without its leader the quorum elects another after 2 s by default, and only then does that session begin.
+        # By default the quorum replaces a lost leader after 2 s, and only then does that session timeout start.
         "controller.quorum.fetch.timeout.ms": "1000",
         "controller.quorum.election.timeout.ms": "600",
         "controller.quorum.election.backoff.max.ms": "500",
-        # Kafka reserves 128 MiB for compaction, as much as half of a small heap.
+        # By default Kafka reserves 128 MiB for compaction, which can be half of a small heap.
         "log.cleaner.threads": "1",
         "log.cleaner.dedupe.buffer.size": str(4 * 1024 * 1024),
         "num.network.threads": "2",
@@ -80,11 +80,11 @@ def node_properties(node: Node, nodes: Sequence[Node], host: str, data_dir: Path
 def tls_properties(
     node: Node, host: str, identity: Path, authorities: Path, super_users: Sequence[str]
 ) -> dict[str, str]:
-    """What to put over `node_properties` so that clients, nodes and controllers speak TLS only, with certificates on
-    both sides, and may do what the access list says. `identity` has the key and the certificate in one file.
+    """Return overrides for `node_properties` that require mutual TLS and enforce ACLs on all connections.
 
-    Kafka reads it at its start only, so a renewed certificate needs a restart, and it knows no list of revoked ones: a
-    service's stolen key is shut out by another CA."""
+    `identity` is a file with both the key and the certificate. Kafka reads it only at startup, so a renewed certificate
+    needs a restart. Kafka has no revocation lists, so a stolen service key can be locked out only by rotating the CA.
+    """
     return {
         "listeners": f"SSL://{host}:{node.port},CONTROLLER://{host}:{node.controller_port}",
         "advertised.listeners": f"SSL://{host}:{node.port}",
@@ -100,6 +100,6 @@ def tls_properties(
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "allow.everyone.if.no.acl.found": "false",
         "super.users": ";".join(f"User:{name}" for name in super_users),
-        # Who may delete a topic's records, as workers do with what has landed, may delete the topic otherwise.
+        # Workers may delete records that are in the lake, and the same permission would let them delete the topic.
         "delete.topic.enable": "false",
     }

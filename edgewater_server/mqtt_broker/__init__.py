@@ -1,1 +1,1 @@
-"""MQTT brokers: the embedded one, and Mosquitto's configuration."""
+"""The embedded MQTT broker, and the generator of configuration files for Mosquitto."""

@@ -1,21 +1,22 @@
-"""The embedded MQTT broker: amqtt with a delivery path that is bounded and keeps order.
+"""Implement the embedded MQTT broker: amqtt with a bounded, order-preserving delivery path.
 
-amqtt reads and answers CONNECT, SUBSCRIBE, PINGREQ and QoS 2, and keeps subscriptions, wills and retained messages.
-Ours is what happens to a QoS 0 or 1 message (`mqtt_delivery.py`), and what amqtt 0.12.1 does not do or does wrong: a
-second client with the same id takes over and the first is closed, keep-alive is enforced, sizes and queues have bounds,
-closing a stalled connection does not hang, and a retained message goes only to those who subscribed to it.
-docs/adr/0003-mqtt-brokers.md says why this broker, and what it cannot do.
+amqtt handles CONNECT, SUBSCRIBE, PINGREQ and QoS 2, and stores subscriptions, wills and retained messages. Edgewater
+delivers QoS 0 and 1 messages itself (see `subscriber_queues.py`). It also fills gaps in amqtt 0.12.1: a second client
+with the same id replaces the first, keep-alive is enforced, sizes and queues are limited, closing a stalled connection
+does not hang, and a retained message goes only to its subscribers. docs/adr/0003-mqtt-brokers.md explains the choice of
+broker and what it cannot do.
 
-With an identity, clients come in by TLS with a certificate, and `mqtt_access.py` decides what its common name may
-publish and read: messages, wills, retained ones. What is refused is acknowledged, dropped and reported. Client ids are
-apart for each name, so that none takes another's session.
+With the `identity` setting, clients connect over TLS with a certificate. `acl.py` then decides which messages, wills
+and retained messages each common name may publish and read. A denied message is acknowledged, dropped and reported.
+Client ids are scoped by user name, so no client can take over another user's session.
 
-**Delivery**: QoS 1 while everybody is connected; a PUBACK means that the message has been given to each connected
-subscriber's connection or queue. Nothing survives the end of the process, and every session is clean: a subscriber
-that was away has missed what was published. Devices trim their spools on the bridge's acknowledged seq, never on
-PUBACK.
-**Bounds**: connections, bytes of a packet, waiting bytes and messages of each subscriber, subscriptions, retained bytes
-(`mqtt_settings.py`). Subscriptions are granted at most QoS 1. At a bound publishers wait, or the client is closed.
+Guarantees: delivery is QoS 1 while all clients stay connected. A PUBACK means that the message is in the connection or
+queue of each connected subscriber. Nothing survives a restart, and all sessions are clean, so an offline subscriber
+misses messages. Devices therefore trim their spools on the bridge's acknowledged seq, never on PUBACK.
+
+Limits: connections, packet size, each subscriber's queued bytes and messages, subscriptions and retained bytes are
+limited (see `settings.py`). At a limit, publishers wait or the client is disconnected. Subscriptions are granted at
+most QoS 1.
 """
 
 from __future__ import annotations
@@ -54,16 +55,20 @@ _FILTERS_MAX = 50_000
 _FILTER_CHARACTERS_MAX = 1024
 _REFUSED = 0x80
 _RETAINED_FRAME_BYTES = 512
-"""Of each retained message, beside topic and payload."""
-_CONNACK_WRONG_PASSWORD, _CONNACK_NOT_AUTHORIZED = b"\x20\x02\x00\x04", b"\x20\x02\x00\x05"
+"""The estimated size of a retained message apart from its topic and payload."""
+_CONNACK_WRONG_PASSWORD = b"\x20\x02\x00\x04"
+_CONNACK_NOT_AUTHORIZED = b"\x20\x02\x00\x05"
 _CONNACK_NOT_5 = b"\x20\x03\x00\x84\x00"
-"""Unsupported protocol version, as MQTT 5 says it (section 3.2)."""
+""""Unsupported protocol version" in the format of MQTT 5 (section 3.2)."""
 
 
 class _Subscriptions(dict[str, list[tuple[Any, int]]]):
-    """By filter. amqtt goes through all of them for each client that comes, to send it what is retained for its own,
-    and writes them out for a log that nobody reads: with 10,000 devices that is all it does. A client that comes has
-    none here."""
+    """The subscriptions by topic filter, in a dict that looks empty when iterated or printed.
+
+    For each new client, amqtt iterates over all subscriptions to send it retained messages, and formats them for an
+    unused log. With 10,000 devices, that would take all of its time. Skipping it is safe, because sessions are clean
+    and a new client has no subscriptions.
+    """
 
     def __iter__(self) -> Iterator[str]:
         return iter(())
@@ -73,7 +78,7 @@ class _Subscriptions(dict[str, list[tuple[Any, int]]]):
 
 
 class EmbeddedBroker(Broker):
-    """amqtt's broker with our connections. `access` rules those who come in with a certificate."""
+    """amqtt's broker with Edgewater's connection handling. `access` applies to authenticated clients."""
 
     def __init__(self, settings: MqttSettings, access: Access) -> None:
         binds = {"default": f"{settings.host}:{settings.port}"}
@@ -104,23 +109,23 @@ class EmbeddedBroker(Broker):
         self._retained_log = Rate(1 / 60, 1)
         self._cache: TopicCache[Any] = TopicCache(self._may_read)
         self._filters: dict[int, dict[str, None]] = {}
-        """By a session's identity, what it is subscribed to."""
+        """The topic filters of each session, keyed by `id(session)`."""
         self.follow_passwords()
 
     @property
     def port(self) -> int:
-        """The port that it listens on, once started."""
+        """The port that the broker listens on. It is available after `start`."""
         return int(self._servers["default"].instance.sockets[0].getsockname()[1])
 
     async def start(self) -> None:
-        """Listen; StopError when the port cannot be had."""
+        """Start listening. Raise StopError if a port cannot be bound."""
         try:
             await super().start()
         except (AMQTTError, BrokerError, OSError) as error:
             raise cannot_listen(self.settings.host, self.settings.port, error) from error
 
     def counters(self) -> dict[str, int]:
-        """What the status file shows: totals since start, and what waits now."""
+        """Return the metrics for the status file: totals since startup, and the current connections and backlog."""
         outboxes = [handler.outbox for _, handler in self._sessions.values()]
         return {
             "connections": self.connections,
@@ -141,39 +146,39 @@ class EmbeddedBroker(Broker):
         await self.stream_connected(reader, writer, "default", trust)
 
     def _handshake_failed(self, address: str, error: ssl.SSLError) -> None:
-        self._turned_away(address, f"did not come in: {reason_of(error)}")
+        self._turned_away(address, f"failed the TLS handshake: {reason_of(error)}")
 
-    def _turned_away(self, address: str, why: str) -> None:
-        self.refusals.turned_away(address, why, now_s=time.monotonic(), time_s=time.time())
+    def _turned_away(self, address: str, reason: str) -> None:
+        self.refusals.turned_away(address, reason, now_s=time.monotonic(), time_s=time.time())
 
     async def follow_identity(self) -> None:
-        """Use certificates that have changed; close those who came in under other CAs or revocations."""
-        port = self._identity_port
-        if port is None:
+        """Load changed certificates, and disconnect clients that were verified with older CAs or revocation lists."""
+        listener = self._identity_port
+        if listener is None:
             return
-        self._servers["default"].instance = await port.follow(self._servers["default"].instance)
+        self._servers["default"].instance = await listener.follow(self._servers["default"].instance)
         for _, handler in list(self._sessions.values()):
-            if handler.certified and handler.trust != port.trust:
-                handler.cut("CAs or revoked certificates have changed; it may come again")
+            if handler.certified and handler.trust != listener.trust:
+                handler.cut("CAs or revoked certificates have changed; it may reconnect")
 
     def follow_passwords(self) -> None:
-        """Use passwords that have changed; close those who came in with the former ones."""
+        """Load a changed password file, and disconnect the clients whose password has changed."""
         if self._logins is None or not (changed := self._logins.changed()):
             return
         self._access = self._access_of_all.with_rules(self._logins.rules())
         self._cache.clear()
         for _, handler in list(self._sessions.values()):
             if not handler.certified and handler.name in changed:
-                handler.cut("its password is another one now, or was taken away")
+                handler.cut("its password was changed or revoked")
 
     def allows(self, name: str, action: Action, topic: str) -> bool:
-        """Whether the rules grant it; if not, it is counted and reported."""
-        refused = self._access.refuses(name, action, topic)
-        sensor = self._logins is not None and name in self._logins.sensors
-        if refused and not (sensor and tries_by_itself(action, topic)):
-            why = (advice_on_topics(name),) if sensor else ()
-            self.refusals.add(name, action, topic, *why, now_s=time.monotonic(), time_s=time.time())
-        return not refused
+        """Return True if the ACL allows the action. A denial is counted and reported unless it is routine."""
+        denied = self._access.refuses(name, action, topic)
+        is_sensor = self._logins is not None and name in self._logins.sensors
+        if denied and not (is_sensor and tries_by_itself(action, topic)):
+            advice = (advice_on_topics(name),) if is_sensor else ()
+            self.refusals.add(name, action, topic, *advice, now_s=time.monotonic(), time_s=time.time())
+        return not denied
 
     def _may_read(self, session: Any, topic: str) -> bool:
         return session.username is None or not self._access.refuses(session.username, "read", topic)
@@ -202,7 +207,10 @@ class EmbeddedBroker(Broker):
             writer.close()
 
     async def _initialize_client_session(self, reader: Any, writer: Any, *_: Any) -> tuple[Connection, Any]:
-        """CONNECT by amqtt; then a client of the same id goes, and no await comes before the new one is registered."""
+        """Let amqtt read CONNECT, authenticate the client, and disconnect any other client with the same id.
+
+        Nothing is awaited between removing the old session and registering the new one.
+        """
         try:
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 _, session = await BrokerProtocolHandler.init_from_connect(reader, writer, self.plugins_manager)
@@ -211,8 +219,8 @@ class EmbeddedBroker(Broker):
             raise
         except UnexpectedTlsError:
             address = (writer.get_peer_info() or ("somebody",))[0]
-            secure = f"use port {self.port}" if self.settings.identity else "write mqtt:// there, or turn TLS off"
-            self._turned_away(address, f"speaks TLS to a port that does not; {secure}")
+            advice = f"use port {self.port}" if self.settings.identity else "write mqtt:// there, or turn TLS off"
+            self._turned_away(address, f"uses TLS on a plain-text port; {advice}")
             raise
         except TimeoutError:
             raise MQTTError(f"no CONNECT within {_CONNECT_TIMEOUT_S} s") from None
@@ -220,38 +228,39 @@ class EmbeddedBroker(Broker):
             await self._log_in(session, writer)
         session.username = writer.name
         if writer.certified:
-            port = self._identity_port
-            if not writer.name or port is None or writer.trust != port.trust:
-                raise MQTTError(f"the certificate of {writer.name!r} has no common name, or is to be shown again")
+            listener = self._identity_port
+            if not writer.name or listener is None or writer.trust != listener.trust:
+                raise MQTTError(f"the certificate of {writer.name!r} has no common name, or must be verified again")
         if writer.name is not None:
             session.client_id = f"{writer.name}/{session.client_id}"
-        # Every session is clean: the answer says "no session present", which MQTT allows a server to say always.
-        session.clean_session, session.parent = True, 0
+        # Every session is clean. CONNACK says "no session present", which MQTT always allows.
+        session.clean_session = True
+        session.parent = 0
         while session.client_id in self._sessions:
             await self._remove(session.client_id)
         return Connection(self, reader.stream, writer, self.settings.in_flight_max), session
 
     async def _log_in(self, session: Any, writer: Writer) -> None:
-        """Give the writer the name of a user whose password is right; MQTTError for others, after an answer."""
-        assert self._logins is not None, "without them TLS asks for a certificate"
+        """Verify the password and set the writer's user name. On failure, send a CONNACK and raise MQTTError."""
+        assert self._logins is not None, "without passwords, TLS requires a certificate"
         address = str(session.remote_address)
-        # A password may be a moment old.
+        # The password may have been created just now.
         self.follow_passwords()
-        why = await self._logins.refuses(
+        failure = await self._logins.refuses(
             address, session.username, session.password, plain_text=writer.get_ssl_info() is None
         )
-        if why:
-            self._turned_away(address, why)
+        if failure:
+            self._turned_away(address, failure)
             writer.write(_CONNACK_WRONG_PASSWORD if session.username else _CONNACK_NOT_AUTHORIZED)
             await writer.close()
-            raise MQTTError(why)
+            raise MQTTError(failure)
         writer.name = session.username
 
     async def _authenticate(self, *_: Any) -> bool:
         return True
 
     async def _remove(self, client_id: str) -> None:
-        """Forget a session and end its connection."""
+        """Delete a session and close its connection."""
         session, handler = self._sessions.pop(client_id)
         self._sent_before += handler.outbox.sent
         await self._del_all_subscriptions(session)
@@ -264,7 +273,7 @@ class EmbeddedBroker(Broker):
             await self._remove(client_session.client_id)
 
     async def _session_monitor(self) -> None:
-        """Instead of amqtt's, which may remove a client that has just come back: enforce keep-alives."""
+        """Enforce keep-alives. This replaces amqtt's monitor, which can remove a client that has just reconnected."""
         while True:
             await asyncio.sleep(1)
             for _, handler in list(self._sessions.values()):
@@ -274,7 +283,7 @@ class EmbeddedBroker(Broker):
     async def add_subscription(self, subscription: tuple[str, int], session: Any) -> int:
         topic_filter, qos = subscription
         if topic_filter.startswith("$share/") or len(topic_filter) > _FILTER_CHARACTERS_MAX:
-            return _REFUSED  # amqtt would grant a shared one, and never deliver
+            return _REFUSED  # amqtt would grant a shared subscription but never deliver to it.
         if session.username is not None and not self.allows(session.username, "subscribe to", topic_filter):
             return _REFUSED
         if topic_filter not in self._subscriptions and len(self._subscriptions) >= _FILTERS_MAX:
@@ -287,16 +296,16 @@ class EmbeddedBroker(Broker):
         return granted
 
     def _del_subscription(self, a_filter: str, session: Any) -> int:
-        """amqtt compares client ids, and so would remove those of a client that has just come back."""
+        """Compare sessions by identity. amqtt compares client ids, which would unsubscribe a reconnected client."""
         entries = self._subscriptions.get(a_filter, [])
-        kept = [entry for entry in entries if entry[0] is not session]
-        removed = len(entries) - len(kept)
+        remaining = [entry for entry in entries if entry[0] is not session]
+        removed = len(entries) - len(remaining)
         if removed:
-            entries[:] = kept
-            if not kept:
+            entries[:] = remaining
+            if not remaining:
                 del self._subscriptions[a_filter]
             self._filters.get(id(session), {}).pop(a_filter, None)
-            self._cache.changed(a_filter, subscribed=bool(kept))
+            self._cache.changed(a_filter, subscribed=bool(remaining))
         return removed
 
     async def _del_all_subscriptions(self, session: Any) -> None:
@@ -304,33 +313,33 @@ class EmbeddedBroker(Broker):
             self._del_subscription(topic_filter, session)
 
     async def deliver(self, topic: str, payload: bytes | memoryview, qos: int) -> None:
-        """Put a message into each subscriber's outbox, waiting for room where one is full."""
+        """Put a message into each subscriber's queue, waiting while a queue is full."""
         self.received += 1
         self.received_bytes += len(payload)
-        name = topic.encode()
-        field = len(name).to_bytes(2, "big") + name
+        encoded_topic = topic.encode()
+        topic_field = len(encoded_topic).to_bytes(2, "big") + encoded_topic
         for session, qos_max in self._cache.subscribers(topic, self._subscriptions):
             handler = self._get_handler(session)
             if handler is None or handler.session is not session:
                 continue
             if handler.outbox.full and not await handler.outbox.space():
                 self.cut_off += 1
-                why = f"its queue was full and it took nothing for {self.settings.stall_timeout_s} s"
-                self.refusals.drop(f"messages for {quoted(session.client_id)}: {why}", time.time())
-                handler.cut(why)
-            handler.outbox.offer(field, payload, min(qos, qos_max))
+                reason = f"its queue was full and it read nothing for {self.settings.stall_timeout_s} s"
+                self.refusals.drop(f"messages for {quoted(session.client_id)}: {reason}", time.time())
+                handler.cut(reason)
+            handler.outbox.offer(topic_field, payload, min(qos, qos_max))
 
     async def _broadcast_message(self, session: Any, topic: Any, data: Any, force_qos: int | None = None) -> None:
-        """amqtt's way in for wills and QoS 2."""
+        """Deliver a will or a QoS 2 message. amqtt calls this for both."""
         name = session.username
         if topic and data is not None and (name is None or self.allows(name, "publish to", topic)):
             await self.deliver(topic, bytes(data), 1 if force_qos is None else force_qos)
 
     async def retain_message(self, source: Any, topic_name: Any, data: Any, qos: int | None = None) -> None:
         if source.username is not None and self._access.refuses(source.username, "publish to", topic_name):
-            return  # counted when it was published
-        before = self._retained_messages.get(topic_name)
-        change = _retained_size(topic_name, data) - (_retained_size(topic_name, before.data) if before else 0)
+            return  # The denial was already counted when the message was published.
+        previous = self._retained_messages.get(topic_name)
+        change = _retained_size(topic_name, data) - (_retained_size(topic_name, previous.data) if previous else 0)
         if change > 0 and self._retained_bytes + change > self.settings.retained_bytes_max:
             self.refusals.drop(
                 f"{quoted(topic_name)} is not retained: {self._retained_bytes:,} bytes are already; raise "
@@ -344,19 +353,21 @@ class EmbeddedBroker(Broker):
         await super().retain_message(None, topic_name, data, qos)
 
     async def _publish_retained_messages_for_subscription(self, subscription: tuple[str, int], session: Any) -> None:
-        """Never waits: amqtt calls this for every filter of every client, while it walks over them."""
+        """Send the matching retained messages. This must not wait: amqtt calls it while iterating over filters."""
         topic_filter, qos = subscription
         handler = self._get_handler(session)
-        # A client that is gone before its subscription was looked at has none.
-        if handler is None or all(one is not session for one, _ in self._subscriptions.get(topic_filter, ())):
+        # The client may have disconnected before its subscription was processed.
+        if handler is None or all(
+            subscriber is not session for subscriber, _ in self._subscriptions.get(topic_filter, ())
+        ):
             return
         outbox = handler.outbox
         for topic, message in self._retained_messages.items():
             if not outbox.full and matches(topic, topic_filter) and self._may_read(session, topic):
-                field = len(topic.encode()).to_bytes(2, "big") + topic.encode()
-                outbox.offer(field, bytes(message.data), min(qos, message.qos or 0), retain=True)
+                topic_field = len(topic.encode()).to_bytes(2, "big") + topic.encode()
+                outbox.offer(topic_field, bytes(message.data), min(qos, message.qos or 0), retain=True)
 
 
 def _retained_size(topic: str, data: Any) -> int:
-    """Bytes that a retained message takes, about; an empty one is deleted."""
+    """Return the approximate memory that a retained message takes. An empty message is a deletion and takes none."""
     return len(data) + len(topic) + _RETAINED_FRAME_BYTES if data else 0

@@ -1,10 +1,13 @@
-"""A client's connection to the embedded MQTT broker: reads its packets in order, and sends it what it subscribed to.
+"""Handle one client's connection to the embedded MQTT broker.
 
-amqtt reads CONNECT through `Reader` and answers SUBSCRIBE, PINGREQ and QoS 2; ours are the packets of messages with QoS
-0 and 1, the keep-alive, and an end that never waits for the other side.
+amqtt reads CONNECT through `ConnectionReader`, and responds to SUBSCRIBE, PINGREQ and QoS 2. This module reads all
+later packets in order, handles QoS 0 and 1 messages and the keep-alive, and closes connections without waiting for the
+peer.
 
-**Delivery**: a PUBACK is sent once the broker has given the message to every connected subscriber. **Bounds**: bytes of
-a packet, requests and QoS 2 messages under way, `_PACKET_TIMEOUT_S` for a packet that has begun.
+Guarantees: a PUBACK is sent only after the broker has passed the message to every connected subscriber.
+
+Limits: the packet size, pending requests and QoS 2 messages in flight are limited. A packet must arrive completely
+within `_PACKET_TIMEOUT_S`.
 """
 
 from __future__ import annotations
@@ -33,10 +36,10 @@ _log = logging.getLogger(__name__)
 _CLOSE_FLUSH_S = 2.0
 _KEEP_ALIVE_FACTOR = 1.5
 _PACKET_TIMEOUT_S = 60.0
-"""In which a packet that has begun must be there whole, also of a client without keep-alive."""
+"""The time allowed from the start of a packet to its end. It also applies to clients without a keep-alive."""
 _PENDING_REQUESTS_MAX = 16
 _TLS_HANDSHAKE = b"\x16"
-"""The first byte, where CONNECT has 0x10."""
+"""The first byte of a TLS handshake. An MQTT CONNECT starts with 0x10."""
 _HANDLERS = {
     5: "handle_pubrec",
     6: "handle_pubrel",
@@ -46,35 +49,35 @@ _HANDLERS = {
     12: "handle_pingreq",
     14: "handle_disconnect",
 }
-"""Control packets a connected client may send, beside PUBLISH and PUBACK, and the method of amqtt that answers."""
+"""The amqtt method for each packet type that a connected client may send, other than PUBLISH and PUBACK."""
 
 
 class Receiver(Protocol):
-    """What a connection needs of its broker."""
+    """The part of the broker's interface that a connection uses."""
 
     settings: MqttSettings
     plugins_manager: Any
 
     def allows(self, name: str, action: Action, topic: str) -> bool:
-        """Whether the client of this name may do that."""
+        """Return True if the user `name` may perform `action` on `topic`."""
 
     async def deliver(self, topic: str, payload: bytes | memoryview, qos: int) -> None:
-        """Give a message to its subscribers."""
+        """Pass a message to its subscribers."""
 
     async def retain_message(self, source: Any, topic_name: Any, data: Any, qos: int | None = None) -> None:
-        """Keep a message for later subscribers."""
+        """Store a message for future subscribers."""
 
 
 class Version5Error(MQTTError):
-    """A CONNECT of MQTT 5."""
+    """The client sent an MQTT 5 CONNECT, which this broker does not support."""
 
 
 class UnexpectedTlsError(MQTTError):
-    """A TLS handshake where MQTT begins at once."""
+    """The client started a TLS handshake on a plain-text port."""
 
 
 class Reader(StreamReaderAdapter):
-    """Reading side of a connection: amqtt reads CONNECT through it, ours the rest from `stream`."""
+    """The reading side of a connection. amqtt reads CONNECT through it, and later packets are read from `stream`."""
 
     def __init__(self, stream: asyncio.StreamReader) -> None:
         super().__init__(stream)
@@ -86,19 +89,19 @@ class Reader(StreamReaderAdapter):
         if not self._before and data[:1] == _TLS_HANDSHAKE:
             raise UnexpectedTlsError("a client speaks TLS to a port without it")
         if (self._before, data) == (b"MQTT", b"\x05"):
-            # What follows means something else than in MQTT 3.1.1, so nothing more is read.
+            # The rest of the packet has a different format than in MQTT 3.1.1, so stop reading here.
             raise Version5Error("a client asks for MQTT 5, this broker speaks 3.1.1")
         self._before = data
         return bytes(data)
 
 
 class Writer(StreamWriterAdapter):
-    """Writing side of a connection whose `close` never waits for the other end."""
+    """The writing side of a connection. Its `close` never waits for the peer."""
 
     is_closed: bool
 
     def __init__(self, writer: asyncio.StreamWriter, trust: int, *, open_to_all: bool = True) -> None:
-        """`open_to_all`: a client needs neither certificate nor password."""
+        """`open_to_all` is true if clients on this port need neither a certificate nor a password."""
         super().__init__(writer)
         self.name = common_name(writer)
         self.certified = self.name is not None
@@ -118,13 +121,13 @@ class Writer(StreamWriterAdapter):
             asyncio.get_running_loop().call_later(_CLOSE_FLUSH_S, transport.abort)
 
     def abort(self) -> None:
-        """Close now; what was not sent is lost."""
+        """Close immediately, discarding unsent data."""
         self.is_closed = True
         self._writer.transport.abort()
 
 
 class Connection(BrokerProtocolHandler):
-    """One connected client: reads its packets in order, and owns the outbox of what it subscribed to."""
+    """One connected client. It reads the client's packets in order and owns its queue of outgoing messages."""
 
     def __init__(self, broker: Receiver, stream: asyncio.StreamReader, writer: Writer, qos2_max: int) -> None:
         super().__init__(broker.plugins_manager)
@@ -138,7 +141,7 @@ class Connection(BrokerProtocolHandler):
         self._pending_unsubscriptions: asyncio.Queue[Any] = asyncio.Queue(_PENDING_REQUESTS_MAX)
         self.outbox = Outbox(writer, broker.settings, self._loop_time)
         self.name = writer.name
-        """The certificate's common name, or the user whose password was right; None where everything is allowed."""
+        """The certificate's common name or the authenticated user name. It is None on a port without an ACL."""
         self.certified = writer.certified
         self.trust = writer.trust
         self.read_at = self._loop_time()
@@ -146,14 +149,16 @@ class Connection(BrokerProtocolHandler):
 
     def attach(self, session: Any, reader: Any, writer: Any) -> None:
         super().attach(session, reader, writer)
-        # amqtt's timers only log; the broker's monitor enforces the keep-alive.
+        # amqtt's timers only log a message, so the broker's monitor enforces the keep-alive instead.
         self.keepalive_timeout = None
         session.delivered_message_queue = asyncio.Queue(self._qos2_max)
 
     @property
     def idle_too_long(self) -> bool:
-        """Whether the client was silent for one and a half times its keep-alive (MQTT 3.1.1 section 3.1.2.10), or sent
-        only a part of a packet for `_PACKET_TIMEOUT_S`."""
+        """Whether the client has been silent or stuck within a packet for too long.
+
+        The limits are 1.5 times the keep-alive (MQTT 3.1.1 section 3.1.2.10) and `_PACKET_TIMEOUT_S`, respectively.
+        """
         if self._loop_time() - self.packet_began_at > _PACKET_TIMEOUT_S:
             return True
         keep_alive = self.session.keep_alive
@@ -177,13 +182,13 @@ class Connection(BrokerProtocolHandler):
         self.end(disconnect)
 
     def end(self, disconnect: Any) -> None:
-        """Let amqtt's loop for this client finish; without a DISCONNECT packet the client's will is published."""
+        """Let amqtt's loop for this client finish. If `disconnect` is None, the client's will is published."""
         if not self._ended.done():
             self._ended.set_result(disconnect)
 
-    def cut(self, why: str) -> None:
-        """Close the connection now, without waiting for the client to take what was sent."""
-        _log.warning("closing %s: %s", self.session.client_id, why)
+    def cut(self, reason: str) -> None:
+        """Close the connection immediately, without waiting for the client to read what was sent."""
+        _log.warning("closing %s: %s", self.session.client_id, reason)
         self.outbox.close()
         self.end(None)
         self.writer.abort()
@@ -210,7 +215,7 @@ class Connection(BrokerProtocolHandler):
             while await self._read_packet():
                 pass
         except (asyncio.IncompleteReadError, OSError, asyncio.CancelledError):
-            pass  # the connection is gone, or `stop` ends this task: what follows is the same
+            pass  # The connection is gone or `stop` cancelled this task. The cleanup is the same.
         except (EdgewaterError, AMQTTError, MQTTError, NoDataError, ValueError, IndexError) as error:
             self.cut(str(error))
         self.end(None)
@@ -218,8 +223,8 @@ class Connection(BrokerProtocolHandler):
         await self.stop()
 
     async def _read_packet(self) -> bool:
-        """Read and handle one control packet; False after DISCONNECT."""
-        first, length = await self._stream.readexactly(2)
+        """Read and handle one control packet. Return False after DISCONNECT."""
+        first_byte, length = await self._stream.readexactly(2)
         self.packet_began_at = self._loop_time()
         if length & 0x80:
             length &= 0x7F
@@ -238,20 +243,21 @@ class Connection(BrokerProtocolHandler):
                 "send smaller batches or raise mqtt.packet_bytes_max",
             )
         body = await self._stream.readexactly(length) if length else b""
-        self.read_at, self.packet_began_at = self._loop_time(), math.inf
-        kind = first >> 4
-        if kind == PUBLISH and first & 0x06 != 0x04:
-            await self._take_publish(first, body)
+        self.read_at = self._loop_time()
+        self.packet_began_at = math.inf
+        kind = first_byte >> 4
+        if kind == PUBLISH and first_byte & 0x06 != 0x04:
+            await self._take_publish(first_byte, body)
         elif kind == PUBACK:
             self.outbox.acknowledged(int.from_bytes(body[:2], "big"))
         else:
-            await self._take_other(first, body)
+            await self._take_other(first_byte, body)
         return kind != 14
 
-    async def _take_publish(self, first: int, body: bytes) -> None:
-        """A PUBLISH of QoS 0 or 1: to every subscriber's outbox, then PUBACK."""
+    async def _take_publish(self, first_byte: int, body: bytes) -> None:
+        """Deliver a QoS 0 or 1 PUBLISH to all subscribers, then send PUBACK for QoS 1."""
         topic_end = 2 + int.from_bytes(body[:2], "big")
-        qos = first >> 1 & 0x03
+        qos = first_byte >> 1 & 0x03
         payload_at = topic_end + (2 if qos else 0)
         if qos == 3 or payload_at > len(body):
             raise DecodeError("a PUBLISH packet is shorter than its topic, or of QoS 3")
@@ -261,16 +267,16 @@ class Connection(BrokerProtocolHandler):
         payload = memoryview(body)[payload_at:]
         if self.name is None or self._broker.allows(self.name, "publish to", topic):
             await self._broker.deliver(topic, payload, qos)
-            if first & 0x01:
+            if first_byte & 0x01:
                 await self._broker.retain_message(self.session, topic, bytes(payload), qos)
         if qos and not self.writer.is_closed:
             self.writer.write(b"\x40\x02" + body[topic_end:payload_at])
             if self.writer.waiting() > 65536:
                 await self.writer.drain()
 
-    async def _take_other(self, first: int, body: bytes) -> None:
-        """Everything amqtt answers itself; QoS 2 waits for its PUBREL in a task."""
-        header = MQTTFixedHeader(first >> 4, first & 0x0F, len(body))
+    async def _take_other(self, first_byte: int, body: bytes) -> None:
+        """Pass a packet to amqtt's handler. A QoS 2 PUBLISH gets its own task, because it waits for PUBREL."""
+        header = MQTTFixedHeader(first_byte >> 4, first_byte & 0x0F, len(body))
         if header.packet_type != PUBLISH and header.packet_type not in _HANDLERS:
             raise RejectError(f"a connected client cannot send an MQTT packet of type {header.packet_type}")
         packet = await packet_class(header).from_stream(BufferReader(body), fixed_header=header)
@@ -279,6 +285,6 @@ class Connection(BrokerProtocolHandler):
         if header.packet_type != PUBLISH:
             await getattr(self, _HANDLERS[header.packet_type])(packet)
         elif len(self._tasks) > self._qos2_max:
-            raise LimitError("QoS 2 messages under way", len(self._tasks), self._qos2_max, "use QoS 1")
+            raise LimitError("QoS 2 messages in flight", len(self._tasks), self._qos2_max, "use QoS 1")
         else:
             self._spawn(self.handle_publish(packet))

@@ -1,5 +1,8 @@
-"""What the embedded broker does not pass on: what no rule grants to who tried it is counted, shown by name and told as
-an alarm now and then; of all else, as a subscriber that takes nothing, there is a count and the last reason."""
+"""Track what the embedded broker denies or drops, for its status file and service alerts.
+
+ACL denials are counted per user and raised as rate-limited alerts. For other drops, such as a stalled subscriber, only
+a count and the last reason are kept.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ _RULES = "by the rules for its certificate"
 
 
 class Refusals:
-    """Since the start."""
+    """The denials and drops since the broker started."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -32,29 +35,29 @@ class Refusals:
         self._last_drop: dict[str, Any] | None = None
 
     def drop(self, text: str, time_s: float) -> None:
-        """Something was dropped, or somebody sent away; `text` says why, and what to do."""
+        """Record a dropped message or connection. `text` gives the reason and the remedy."""
         self._dropped += 1
         self._last_drop = {"text": text, "at": time_s}
 
-    def turned_away(self, address: str, why: str, *, now_s: float, time_s: float) -> None:
-        """The client at `address` did not come in; `why` says what to do."""
-        if self._senders.tell(f"{address} {why}", now_s):
-            self._alarm(f"{address} {why}", time_s)
+    def turned_away(self, address: str, reason: str, *, now_s: float, time_s: float) -> None:
+        """Raise a rate-limited alert that the client at `address` was rejected. `reason` includes the remedy."""
+        if self._senders.tell(f"{address} {reason}", now_s):
+            self._alarm(f"{address} {reason}", time_s)
 
-    def add(self, name: str, action: str, topic: str, why: str = _RULES, *, now_s: float, time_s: float) -> None:
-        """`name` tried to `action` the topic. `now_s` is monotonic, `time_s` since 1970."""
+    def add(self, name: str, action: str, topic: str, reason: str = _RULES, *, now_s: float, time_s: float) -> None:
+        """Record that user `name` was denied `action` on `topic`. `now_s` is monotonic, and `time_s` is Unix time."""
         self.count += 1
         topic = topic[:TOPIC_CHARACTERS_MAX]
-        before = self._last.pop(name, None)
+        previous = self._last.pop(name, None)
         self._last[name] = {
             "name": name,
-            "count": 1 + (before["count"] if before else 0),
+            "count": 1 + (previous["count"] if previous else 0),
             "last": f"{action} {topic}",
             "at": time_s,
         }
         if len(self._last) > NAMES_MAX:
             self._last.popitem(last=False)
-        text = f"{quoted(name)} may not {action} {quoted(topic)}, {why}"
+        text = f"{quoted(name)} may not {action} {quoted(topic)}, {reason}"
         self.drop(text, time_s)
         if self._senders.tell(name, now_s):
             self._alarm(text, time_s)
@@ -65,7 +68,7 @@ class Refusals:
         self._alarms.append({"at": time_s, "text": text})
 
     def fields(self) -> dict[str, Any]:
-        """For the status file: the names refused last come last."""
+        """Return the fields for the status file. The most recently denied user comes last."""
         return {
             "refused": self.count,
             "refused_names": list(self._last.values()),

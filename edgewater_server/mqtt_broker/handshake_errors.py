@@ -1,4 +1,4 @@
-"""Why a client's TLS handshake with the broker failed, and the command that helps: only the broker's side knows."""
+"""Explain why a client's TLS handshake with the broker failed, and how to fix it. Only the broker sees the cause."""
 
 from __future__ import annotations
 
@@ -10,31 +10,31 @@ from edgewater.tls.handshake_errors import explained
 
 __all__ = ["reason_of"]
 
-_AGAIN = "run there the line that `edgewater enroll` prints here, or give it a token: `edgewater enroll NAME`"
-_OTHER_AUTHORITY = f"its certificate is of another authority; {_AGAIN}"
+_AGAIN = "run the line that `edgewater enroll` prints here on that client, or give it a token: `edgewater enroll NAME`"
+_OTHER_AUTHORITY = f"its certificate is from another CA; {_AGAIN}"
 _CHECKED = {
     7: _OTHER_AUTHORITY,
     18: _OTHER_AUTHORITY,
     19: _OTHER_AUTHORITY,
     20: _OTHER_AUTHORITY,
     21: _OTHER_AUTHORITY,
-    10: f"its certificate has ended; {_AGAIN}",
+    10: f"its certificate has expired; {_AGAIN}",
     23: f"its certificate was revoked; to let it in again, {_AGAIN}",
 }
-"""OpenSSL's code (x509_vfy.h) -> what is wrong with the client's certificate."""
+"""What is wrong with the client's certificate, by OpenSSL verification code (x509_vfy.h)."""
 _TOLD = {
-    "TLSV1_ALERT_UNKNOWN_CA": "it does not know our authority; give it authorities.pem of the broker's folder, or "
-    "have it not check certificates",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it says that our certificate has ended; is its clock right?",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "it does not take our certificate; have it call us by a name that this has",
-    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it does not take our certificate; is its clock right, and our authority known?",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": f"it showed no certificate; {_AGAIN}",
+    "TLSV1_ALERT_UNKNOWN_CA": "it does not trust the broker's CA; give it authorities.pem from the broker's folder, "
+    "or turn off its certificate verification",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it reports that the broker's certificate has expired; is its clock right?",
+    "SSLV3_ALERT_BAD_CERTIFICATE": "it rejects the broker's certificate; use a host name listed in that certificate",
+    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it rejects the broker's certificate; check its clock and its trusted CAs",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": f"it presented no certificate; {_AGAIN}",
 }
 _NO_TLS = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNSUPPORTED_PROTOCOL", "UNKNOWN_PROTOCOL", "BAD_RECORD_TYPE")
 
 
 def reason_of(error: ssl.SSLError) -> str:
-    """What a person does about it."""
+    """Return the cause of the error and its remedy, for an operator."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code == 9:
             return (
@@ -42,5 +42,5 @@ def reason_of(error: ssl.SSLError) -> str:
             )
         return _CHECKED.get(error.verify_code) or explained(error)
     if error.reason in _NO_TLS:
-        return "it speaks no TLS, and this port does; write mqtts:// there, or turn TLS on"
+        return "it does not use TLS, which this port requires; write mqtts:// there, or turn TLS on"
     return _TOLD.get(error.reason or "") or explained(error)

@@ -1,12 +1,13 @@
-"""Mosquitto's configuration, generated: what Edgewater needs of this broker, with the reason beside each line.
+"""Generate a Mosquitto configuration for Edgewater, with comments that explain its settings.
 
-Mosquitto is the MQTT broker to use in production, and above about 10,000 messages a second. With an `identity` it
-speaks TLS with clients that show a certificate, and an acl_file (`mqtt_access.py`) says what each may publish and read.
+Mosquitto is the recommended broker for production and for more than about 10,000 messages per second. With `identity`,
+it requires client certificates over TLS, and an acl_file (see `acl.py`) defines what each client may publish and read.
 
-**Delivery**: persistence is off on purpose. Mosquitto acknowledges a message before it saves it, whatever its settings,
-so a device trims its spool on the bridge's acknowledged seq only and a broker's loss costs a re-send, never data.
-**Bounds**: queued messages and bytes for each client, message size, connections and memory; at a queue's limit
-Mosquitto drops that client's messages, which the acknowledgement protocol sends again.
+Guarantees: persistence is deliberately off. Mosquitto always acknowledges a message before saving it, so devices trim
+their spools only on the bridge's acknowledged seq. Losing a broker causes resending, never data loss.
+
+Limits: each client's queued messages and bytes, the message size, connections and memory are limited. When a client's
+queue is full, Mosquitto drops its messages, and the acknowledgement protocol resends them.
 """
 
 from __future__ import annotations
@@ -25,26 +26,26 @@ __all__ = ["MosquittoSettings", "mosquitto_configuration"]
 
 _PORTS = ("port", "local_port", "passwords_port", "plain_text_port")
 _NOBODY = "/dev/null"
-"""As a password_file: without one, Mosquitto believes any client whatever it calls itself."""
+"""Without a password_file, Mosquitto accepts any user name that a client claims."""
 
 _PACKET_FRAME_BYTES = 4096
-"""Room for MQTT's own header and a topic."""
+"""The allowance for the MQTT header and the topic."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class MosquittoSettings:
-    """What differs from one Mosquitto to the next."""
+    """The settings from which a Mosquitto configuration is generated."""
 
     host: str = setting("127.0.0.1", help="address to listen on")
     port: int = setting(MQTT_PORT, help="port to listen on", minimum=1, maximum=65535)
     identity: str = setting(
-        "", help="folder with the broker's key and certificates: TLS, for clients with a certificate, ruled by acl_file"
+        "", help="folder with the broker's key and certificates; enables mutual TLS, with access set by acl_file"
     )
     local_port: int = setting(
         0, help="with identity: a second port, in plain text and at 127.0.0.1 only (0: none)", minimum=0, maximum=65535
     )
     passwords: str = setting(
-        "", help="file of `edgewater enroll NAME --password`, for `edgewater mqtt acl` and `edgewater mqtt passwords`"
+        "", help="file written by `edgewater enroll NAME --password`; read by `edgewater mqtt acl` and `passwords`"
     )
     passwords_port: int = setting(
         0,
@@ -54,14 +55,17 @@ class MosquittoSettings:
     )
     plain_text_port: int = setting(
         0,
-        help="the same without TLS, where everybody on the network can read passwords and data (0: none)",
+        help="like passwords_port but without TLS, so everybody on the network can read passwords and data (0: none)",
         minimum=0,
         maximum=65535,
     )
-    allow_anonymous: bool = setting(True, help="accept clients without a name; only on a loopback address")
-    password_file: str = setting("", help="names and passwords, of `edgewater mqtt passwords` or mosquitto_passwd")
+    allow_anonymous: bool = setting(True, help="accept anonymous clients; only on a loopback address")
+    password_file: str = setting(
+        "", help="user names and passwords, from `edgewater mqtt passwords` or mosquitto_passwd"
+    )
     acl_file: str = setting(
-        "", help="who may publish and read what; printed by `edgewater mqtt acl` (identity: its `acl`)"
+        "",
+        help="who may publish and read what; printed by `edgewater mqtt acl` (default: `acl` in the identity folder)",
     )
     grants: str = setting("", help="for `edgewater mqtt acl`: further rules, as in '%u read plant/%u/set; x write y/#'")
     cert_file: str = setting("", help="TLS: the broker's certificate (PEM); with it only TLS is spoken on this port")
@@ -73,21 +77,21 @@ class MosquittoSettings:
     user: str = setting("", help="system user to run as when started as root (empty: mosquitto's own choice)")
     retained_messages: bool = setting(
         True,
-        help="take retained messages; third-party devices need them, and any device could fill the memory with them",
+        help="accept retained messages; third-party devices need them, and any device could fill the memory with them",
     )
-    connections_max: int = setting(10_000, help="connections at once", minimum=1, maximum=1_000_000)
+    connections_max: int = setting(10_000, help="maximum concurrent connections", minimum=1, maximum=1_000_000)
     queue_messages_max: int = setting(
-        20_000, help="QoS 1 messages waiting for one client", minimum=1, was=("queued_messages_max",)
+        20_000, help="maximum QoS 1 messages queued per client", minimum=1, was=("queued_messages_max",)
     )
     queue_bytes_max: int = setting(
-        64 * MIB, help="bytes waiting for one client", minimum=MIB, was=("queued_bytes_max",)
+        64 * MIB, help="maximum bytes queued per client", minimum=MIB, was=("queued_bytes_max",)
     )
-    memory_bytes_max: int = setting(1024 * MIB, help="memory of the whole broker", minimum=16 * MIB)
+    memory_bytes_max: int = setting(1024 * MIB, help="memory limit of the broker", minimum=16 * MIB)
     in_flight_max: int = setting(1000, help="QoS 1 messages sent to one client and not yet acknowledged", minimum=1)
 
 
 def _checked(settings: MosquittoSettings) -> None:
-    """SettingsError for settings that would let everybody in, or nobody."""
+    """Raise SettingsError if the settings are incomplete, or would let everybody in or nobody."""
     if _password_ports(settings) and not (settings.identity and settings.password_file):
         raise SettingsError(
             "passwords_port and plain_text_port need identity, and a password_file, which `edgewater mqtt passwords` "
@@ -122,16 +126,18 @@ def _checked(settings: MosquittoSettings) -> None:
 
 
 def _checked_identity(settings: MosquittoSettings) -> None:
-    """SettingsError for an identity that lacks a file, or has its files named a second time."""
-    twice = [name for name in ("cert_file", "key_file", "ca_file") if getattr(settings, name)]
-    if twice:
-        raise SettingsError(f"identity and {twice[0]} both name the broker's certificates; leave out {twice[0]}")
-    ports = [settings.port, *filter(None, [settings.local_port, *_password_ports(settings)])]
-    twice_used = next((port for port in ports if ports.count(port) > 1), None)
-    if twice_used:
-        names = [name for name in _PORTS if getattr(settings, name) == twice_used]
+    """Raise SettingsError if the identity lacks a file, or if a file or port is specified twice."""
+    redundant = [name for name in ("cert_file", "key_file", "ca_file") if getattr(settings, name)]
+    if redundant:
         raise SettingsError(
-            f"{names[0]} and {names[1]} are both {twice_used}; the usual ones are {MQTTS_PORT} and {MQTT_PORT}"
+            f"identity and {redundant[0]} both name the broker's certificates; leave out {redundant[0]}"
+        )
+    ports = [settings.port, *filter(None, [settings.local_port, *_password_ports(settings)])]
+    duplicate_port = next((port for port in ports if ports.count(port) > 1), None)
+    if duplicate_port:
+        names = [name for name in _PORTS if getattr(settings, name) == duplicate_port]
+        raise SettingsError(
+            f"{names[0]} and {names[1]} are both {duplicate_port}; the usual ones are {MQTTS_PORT} and {MQTT_PORT}"
         )
     for name in (KEY, CERTIFICATE, AUTHORITIES):
         if not (Path(settings.identity) / name).is_file():
@@ -154,26 +160,26 @@ def _acl_file(settings: MosquittoSettings) -> str:
 
 
 def _access(settings: MosquittoSettings, *, with_password: bool = False) -> list[str]:
-    """Who comes in, and how."""
+    """Return the configuration lines for authentication and the ACL."""
     lines = [f"allow_anonymous {str(settings.allow_anonymous and not with_password).lower()}"]
     acl_file = _acl_file(settings)
-    # Where devices have a port for passwords, the others know nobody by one.
-    known = settings.password_file if with_password or not _password_ports(settings) else ""
-    if known or acl_file:
-        lines.append(f"password_file {known or _NOBODY}")
+    # If there is a dedicated port for passwords, the other ports accept no passwords.
+    password_file = settings.password_file if with_password or not _password_ports(settings) else ""
+    if password_file or acl_file:
+        lines.append(f"password_file {password_file or _NOBODY}")
     if acl_file:
         lines.append(f"acl_file {acl_file}")
     return lines
 
 
 def _tls(settings: MosquittoSettings, *, with_password: bool = False) -> list[str]:
-    """How connections are secured, with a certificate on both sides or only on ours."""
+    """Return the configuration lines for TLS. With `with_password`, only the broker presents a certificate."""
     files = {"certfile": settings.cert_file, "keyfile": settings.key_file, "cafile": settings.ca_file}
     if settings.identity:
         folder = Path(settings.identity).absolute()
-        named = {"certfile": CERTIFICATE, "keyfile": KEY, "cafile": AUTHORITIES, "crlfile": REVOKED}
-        # Of these only the list of revoked certificates may be missing.
-        files = {option: str(folder / name) for option, name in named.items() if (folder / name).exists()}
+        file_names = {"certfile": CERTIFICATE, "keyfile": KEY, "cafile": AUTHORITIES, "crlfile": REVOKED}
+        # Only the revocation list can be missing here, because the others have been validated.
+        files = {option: str(folder / name) for option, name in file_names.items() if (folder / name).exists()}
     if with_password:
         files = {option: file for option, file in files.items() if option in ("certfile", "keyfile")}
     lines = [f"{option} {file}" for option, file in files.items() if file]
@@ -185,22 +191,22 @@ def _tls(settings: MosquittoSettings, *, with_password: bool = False) -> list[st
 
 
 def mosquitto_configuration(settings: MosquittoSettings) -> str:
-    """The text of a `mosquitto.conf` for Mosquitto 2.0.
+    """Return the text of a `mosquitto.conf` for Mosquitto 2.0.
 
-    Raises SettingsError when clients without a name would be accepted from other machines, or nobody at all, for TLS
-    settings that lack their other half, and for an identity without its files or its acl_file.
+    Raise SettingsError if the settings would accept anonymous clients from other machines or no clients at all, if the
+    TLS settings are incomplete, or if the identity lacks its files or its acl_file.
     """
     _checked(settings)
-    each = bool(_password_ports(settings))
+    per_listener = bool(_password_ports(settings))
     packet_bytes_max = BATCH_BYTES_MAX + HEADER_BYTES_MAX + _PACKET_FRAME_BYTES
     lines = [
         "# Generated by Edgewater (edgewater_server/mqtt_broker/mosquitto_config.py).",
-        *(["per_listener_settings true"] if each else _access(settings)),
+        *(["per_listener_settings true"] if per_listener else _access(settings)),
         "# Without it a QoS 1 message waits up to 44 ms behind its sender's own acknowledgement (Nagle, delayed ACK).",
         "set_tcp_nodelay true",
-        "# PUBACK leaves before the save in any case; devices keep what the bridge has not made durable.",
+        "# PUBACK is always sent before saving, so devices keep each batch until the bridge has made it durable.",
         "persistence false",
-        "# Both bounds hold for each client; what is over them is dropped and sent again by its device.",
+        "# Both limits are per client. Messages over a limit are dropped, and their devices resend them.",
         f"max_queued_messages {settings.queue_messages_max}",
         f"max_queued_bytes {settings.queue_bytes_max}",
         f"max_inflight_messages {settings.in_flight_max}",
@@ -214,20 +220,22 @@ def mosquitto_configuration(settings: MosquittoSettings) -> str:
     ]
     if settings.user:
         lines.append(f"user {settings.user}")
-    ours = _access(settings) if each else []
+    default_access = _access(settings) if per_listener else []
 
-    def listener(port: int, host: str, more: list[str]) -> list[str]:
-        return [f"listener {port} {host}", f"max_connections {settings.connections_max}", *more]
+    def listener(port: int, host: str, options: list[str]) -> list[str]:
+        return [f"listener {port} {host}", f"max_connections {settings.connections_max}", *options]
 
-    lines += listener(settings.port, settings.host, [*_tls(settings), *ours])
+    lines += listener(settings.port, settings.host, [*_tls(settings), *default_access])
     if settings.local_port:
-        lines.append("# For programs of this machine: without a certificate, and so without a device's rights.")
-        lines += listener(settings.local_port, "127.0.0.1", ours)
-    known = _access(settings, with_password=True)
+        lines.append("# For local programs, which have no certificate and therefore no device's permissions.")
+        lines += listener(settings.local_port, "127.0.0.1", default_access)
+    password_access = _access(settings, with_password=True)
     if settings.passwords_port:
         lines.append("# For small devices: a password instead of a certificate.")
-        lines += listener(settings.passwords_port, settings.host, [*_tls(settings, with_password=True), *known])
+        lines += listener(
+            settings.passwords_port, settings.host, [*_tls(settings, with_password=True), *password_access]
+        )
     if settings.plain_text_port:
-        lines.append("# The same in plain text: whoever is on the network can read it.")
-        lines += listener(settings.plain_text_port, settings.host, known)
+        lines.append("# The same in plain text, which anyone on the network can read.")
+        lines += listener(settings.plain_text_port, settings.host, password_access)
     return "\n".join(lines) + "\n"

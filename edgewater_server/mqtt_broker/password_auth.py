@@ -1,7 +1,9 @@
-"""Who comes to the embedded broker with a user and a password, and what that opens.
+"""Authenticate the embedded broker's password users, and provide their ACL rules.
 
-**Delivery**: the file is read again when it has changed. **Bounds**: one check at a time, in a thread; after
-FAILURES_MAX wrong passwords in a minute a user has to wait, at that address.
+The password file is reloaded when it changes.
+
+Limits: one password is verified at a time, in a thread. After FAILURES_MAX wrong passwords in a minute, that user must
+wait before trying again from the same address.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ FAILURES_MAX = 20
 
 
 class Logins:
-    """Those in `file`."""
+    """Authenticates the users in a password file."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -36,45 +38,46 @@ class Logins:
         self.sensors: dict[str, Sensor] = {}
 
     def changed(self) -> set[str]:
-        """Read the file anew where it is another one; the users whose password is new or gone."""
+        """Reload the file if it has changed, and return the users who were added, changed or removed."""
         try:
-            found = self._file.stat()
-            stamp = (found.st_ino, found.st_mtime_ns)
+            file_stat = self._file.stat()
+            stamp = (file_stat.st_ino, file_stat.st_mtime_ns)
         except OSError:
             stamp = None
         if stamp == self._stamp:
             return set()
         self._stamp = stamp
         try:
-            now = read_sensors(self._file)
+            current = read_sensors(self._file)
         except StopError as error:
-            _log.error("the former passwords stay in use: %s", error)
+            _log.error("the previous passwords stay in use: %s", error)
             return set()
-        before, self.sensors = self.sensors, now
-        return {name for name, _ in now.items() ^ before.items()}
+        previous = self.sensors
+        self.sensors = current
+        return {name for name, _ in current.items() ^ previous.items()}
 
     def rules(self) -> list[Rule]:
-        """What they may do."""
+        """Return the ACL rules of all password users."""
         return [rule for name in self.sensors for rule in sensor_rules(name)]
 
     async def refuses(self, address: str, user: str | None, password: str | None, *, plain_text: bool) -> str:
-        """Why the client at `address` does not come in, with what to do; empty: it does."""
+        """Return the reason for rejecting the client at `address`, with the remedy, or "" if the login is valid."""
         if plain_text and not ipaddress.ip_address(address).is_private:
-            return "came in plain text from outside the local network; have it use TLS and the port for that"
+            return "connected in plain text from outside the local network; configure it to use the TLS port"
         if not user:
             return (
-                "showed no certificate and no password. `edgewater enroll` prints the line by which a machine joins, "
+                "presented no certificate and no password. `edgewater enroll` prints the command for joining, "
                 "`edgewater enroll NAME --password` gives a small device a password"
             )
-        how = f"`edgewater enroll {user} --password`"
+        command = f"`edgewater enroll {user} --password`"
         if user not in self.sensors:
-            return f"came as {quoted(user)}, which has no password here; {how} makes one"
-        who = f"{address} {user}"
-        if not self._attempts.allowed(who, time.monotonic()):
-            return f"came as {quoted(user)} with too many wrong passwords; it has to wait a minute"
+            return f"failed to log in as {quoted(user)}: unknown user; {command} creates it"
+        limiter_key = f"{address} {user}"
+        if not self._attempts.allowed(limiter_key, time.monotonic()):
+            return f"failed to log in as {quoted(user)}: too many wrong passwords; it has to wait a minute"
         async with self._checking:
-            right = await asyncio.to_thread(fits, password or "", self.sensors[user])
-        if right:
+            is_correct = await asyncio.to_thread(fits, password or "", self.sensors[user])
+        if is_correct:
             return ""
-        self._attempts.failed(who, time.monotonic())
-        return f"came as {quoted(user)} with a wrong password; {how} makes a new one"
+        self._attempts.failed(limiter_key, time.monotonic())
+        return f"failed to log in as {quoted(user)}: wrong password; {command} creates a new one"

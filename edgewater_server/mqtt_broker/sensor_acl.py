@@ -1,11 +1,11 @@
-"""Which topics a user with a password has: those of one device, as the usual makes write them. Pure.
+"""Define the topics that a password user may access: those of one device, in the layouts of common firmware.
 
-    NAME/#                       Shelly from the second generation on, ESPHome
-    shellies/NAME/#              Shelly of the first generation
-    tele/NAME/#, stat/NAME/#     Tasmota, which hears commands at cmnd/NAME/#
-    sensors/NAME/#               whatever sends a plain number for each topic
+    NAME/#                       Shelly (second generation and later), ESPHome
+    shellies/NAME/#              Shelly (first generation)
+    tele/NAME/#, stat/NAME/#     Tasmota, which receives commands at cmnd/NAME/#
+    sensors/NAME/#               any device that sends one plain number per topic
 
-Nothing below `edgewater/`: there devices with certificates speak for themselves.
+Topics under `edgewater/` are always denied, because they are reserved for devices with certificates.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ _OURS = "edgewater"
 _BOTH = ("{}/#", "shellies/{}/#", "sensors/{}/#")
 _WRITES = ("tele/{}/#", "stat/{}/#")
 _READS = ("cmnd/{}/#", "cmnd/tasmotas/#", "shellies/command")
-"""The last two are for all devices of their make."""
+"""The last two filters are broadcasts to all devices of one brand."""
 _GROUPS = (_OURS, "homeassistant", "tasmota", *(each.partition("/")[0] for each in (*_BOTH[1:], *_WRITES, *_READS)))
-"""First levels with the topics of many devices, beside those that mappings know."""
+"""First topic levels that many devices share, in addition to those of the mapping presets."""
 
 
 def check_sensor(name: str) -> str:
-    """`name`, if its topics are those of one device only; RejectError otherwise."""
+    """Return `name`. Raise RejectError if its topics would include those of other devices."""
     from stream_jobs.mappings.presets import PRESETS
 
     if name in _GROUPS or any(name == preset.topic.partition("/")[0] for preset in PRESETS.values()):
@@ -35,19 +35,19 @@ def check_sensor(name: str) -> str:
 
 
 def advice_on_topics(name: str) -> str:
-    """What to do when it used another one."""
-    own = ", ".join(each.format(name) for each in (*_BOTH, *_WRITES))
-    return f"only {own}: set its topic so, or allow it with grants = '{name} readwrite TOPIC/#' in [mqtt]"
+    """Return the advice to show when the user `name` is denied a topic."""
+    allowed = ", ".join(template.format(name) for template in (*_BOTH, *_WRITES))
+    return f"only {allowed}: set its topic so, or allow it with grants = '{name} readwrite TOPIC/#' in [mqtt]"
 
 
 def tries_by_itself(action: Action, topic: str) -> bool:
-    """Whether such devices do this without being told to, for other systems: that it is refused is no news."""
+    """Return True if such devices attempt this by default, for other systems, so a denial needs no report."""
     return action == "subscribe to" or topic.startswith(("homeassistant/", "tasmota/", "shellies/announce"))
 
 
 def sensor_rules(name: str) -> list[Rule]:
-    """What it may do."""
-    found = [Rule(name, "deny", f"{_OURS}/#")]
+    """Return the ACL rules of the password user `name`."""
+    rules = [Rule(name, "deny", f"{_OURS}/#")]
     for access, filters in (("readwrite", _BOTH), ("write", _WRITES), ("read", _READS)):
-        found += [Rule(name, access, each.format(name)) for each in filters]
-    return found
+        rules += [Rule(name, access, template.format(name)) for template in filters]
+    return rules

@@ -1,4 +1,4 @@
-"""The process of the embedded MQTT broker: `edgewater mqtt run`, until SIGTERM or SIGINT.
+"""Run the embedded MQTT broker as a process (`edgewater mqtt run`) until SIGTERM or SIGINT.
 
 edgewater mqtt run --host 127.0.0.1 --port 0 --run-dir RUN
 edgewater mqtt run --host 0.0.0.0 --port 8883 --identity DIR
@@ -31,8 +31,7 @@ _STATUS_INTERVAL_S = 0.5
 
 
 def _check(settings: MqttSettings) -> None:
-    """SettingsError for plain text that other machines could read, for a folder without a certificate, and for
-    settings that need one."""
+    """Raise SettingsError for plain text on a non-loopback address, or for a missing or unusable certificate."""
     if settings.plain_text_port and not settings.passwords:
         raise SettingsError(
             "plain_text_port is for devices with a password; start `edgewater up` with --host, or add identity and "
@@ -43,7 +42,7 @@ def _check(settings: MqttSettings) -> None:
         return
     if not is_loopback(settings.host):
         raise SettingsError(
-            f"without identity the broker speaks plain text and takes everybody, so it does not listen on "
+            f"without identity the broker speaks plain text and accepts anyone, so it does not listen on "
             f"{settings.host}; add --identity DIR (key.pem, certificate.pem, authorities.pem), or listen on 127.0.0.1"
         )
     if settings.local_port or settings.grants or settings.passwords or settings.plain_text_port:
@@ -55,14 +54,14 @@ def _check(settings: MqttSettings) -> None:
 
 async def _serve(run_dir: Path | None, settings: MqttSettings, access: Access) -> int:
     loop = asyncio.get_running_loop()
-    ending = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, ending.set)
+    stopping = asyncio.Event()
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(signal_number, stopping.set)
     broker = EmbeddedBroker(settings, access)
     await broker.start()
     _log.info("MQTT broker at %s", MqttAddress(settings.host, broker.port, bool(settings.identity)))
     status = StatusFile(run_dir, "mqtt")
-    while not ending.is_set():
+    while not stopping.is_set():
         status.write(
             host=settings.host,
             port=broker.port,
@@ -72,7 +71,7 @@ async def _serve(run_dir: Path | None, settings: MqttSettings, access: Access) -
         )
         try:
             async with asyncio.timeout(_STATUS_INTERVAL_S):
-                await ending.wait()
+                await stopping.wait()
         except TimeoutError:
             await broker.follow_identity()
             broker.follow_passwords()
@@ -81,17 +80,18 @@ async def _serve(run_dir: Path | None, settings: MqttSettings, access: Access) -
 
 
 def run(run_dir: Path | None, settings: MqttSettings, mapped: Iterable[str] = ()) -> int:
-    """Serve in the foreground until SIGTERM or SIGINT; status 0. `mapped`: what mappings subscribe to, and may read.
+    """Serve until SIGTERM or SIGINT, then return 0. `mapped` holds the topic filters that mappings may read.
 
-    Raises StopError when the port cannot be had, SettingsError for plain text on an address that others reach.
+    Raise StopError if a port cannot be bound, and SettingsError for plain text on a non-loopback address.
     """
     _check(settings)
-    files = raise_limit() - SPARE
-    if files < settings.connections_max:
+    available_files = raise_limit() - SPARE
+    if available_files < settings.connections_max:
         _log.warning(
-            "the limit on open files allows %d connections; raise it (ulimit -n, LimitNOFILE= of systemd)", files
+            "the limit on open files allows %d connections; raise it (ulimit -n, LimitNOFILE= of systemd)",
+            available_files,
         )
-        settings = replace(settings, connections_max=files)
+        settings = replace(settings, connections_max=available_files)
     access = Access(rules(mapped=mapped, grants=granted(settings.grants)))
     logging.getLogger("amqtt").setLevel(logging.CRITICAL)
     logging.getLogger("transitions").setLevel(logging.CRITICAL)

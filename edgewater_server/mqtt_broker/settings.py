@@ -1,4 +1,4 @@
-"""Settings of the embedded MQTT broker, `[mqtt]`; apart from the broker so that `--help` loads none of it."""
+"""Define the `[mqtt]` settings of the embedded broker. They are separate so that `--help` need not import amqtt."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from edgewater.settings.loading import setting
 __all__ = ["MqttSettings"]
 
 PACKET_FRAME_BYTES = 4096
-"""Room for MQTT's own header and a topic beside the largest batch."""
+"""The allowance for the MQTT header and the topic, in addition to the largest batch."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class MqttSettings:
-    """Where the broker listens and how much it holds."""
+    """The embedded broker's addresses, authentication and limits."""
 
-    host: str = setting("127.0.0.1", help="address to listen on; one that other machines reach needs identity")
+    host: str = setting("127.0.0.1", help="address to listen on; a non-loopback address requires identity")
     port: int = setting(
         MQTT_PORT, help="port to listen on (0: any free one, see the status file)", minimum=0, maximum=65535
     )
     identity: str = setting(
-        "", help="folder with the broker's key and certificates: TLS, for clients with a certificate, ruled by its name"
+        "", help="folder with the broker's key and certificates; enables mutual TLS and an ACL by certificate name"
     )
     local_port: int = setting(
         0,
-        help="with identity: a second port, in plain text and without rules, at 127.0.0.1 only (0: none)",
+        help="with identity: a second port, in plain text and without an ACL, at 127.0.0.1 only (0: none)",
         minimum=0,
         maximum=65535,
     )
     passwords: str = setting(
-        "", help="with identity: file of `edgewater enroll NAME --password`, for small devices without a certificate"
+        "", help="with identity: file written by `edgewater enroll NAME --password`, for devices with no certificate"
     )
     plain_text_port: int = setting(
         0,
@@ -42,7 +42,9 @@ class MqttSettings:
         maximum=65535,
     )
     grants: str = setting("", help="with identity: further rules, as in '%u read plant/%u/set; x write y/#'")
-    connections_max: int = setting(10_000, help="connections at once; more are closed", minimum=1, maximum=60_000)
+    connections_max: int = setting(
+        10_000, help="maximum concurrent connections; more are closed", minimum=1, maximum=60_000
+    )
     packet_bytes_max: int = setting(
         BATCH_BYTES_MAX + HEADER_BYTES_MAX + PACKET_FRAME_BYTES,
         help="largest MQTT packet; a client that sends a larger one is disconnected",
@@ -50,17 +52,17 @@ class MqttSettings:
         maximum=16 * MIB,
     )
     queue_bytes_max: int = setting(
-        8 * MIB, help="bytes waiting for one subscriber; at this, its publishers wait", minimum=64 * KIB
+        8 * MIB, help="maximum bytes queued per subscriber; at the limit, publishers wait", minimum=64 * KIB
     )
     queue_messages_max: int = setting(
-        10_000, help="messages waiting for one subscriber; at this, its publishers wait", minimum=1
+        10_000, help="maximum messages queued per subscriber; at the limit, publishers wait", minimum=1
     )
     in_flight_max: int = setting(
         1000, help="QoS 1 messages sent to one subscriber and not yet acknowledged", minimum=1, maximum=60_000
     )
     stall_timeout_s: float = setting(
-        10.0, help="a subscriber with a full queue that takes nothing for so long is disconnected", minimum=0.1
+        10.0, help="a subscriber with a full queue that reads nothing for this long is disconnected", minimum=0.1
     )
     retained_bytes_max: int = setting(
-        16 * MIB, help="retained messages in all; at this, new ones are refused", minimum=0
+        16 * MIB, help="maximum total size of retained messages; at the limit, new ones are not retained", minimum=0
     )

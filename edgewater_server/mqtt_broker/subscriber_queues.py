@@ -1,12 +1,14 @@
-"""What waits for one MQTT subscriber, and which subscribers a topic has: the embedded broker's memory, bounded.
+"""Queue outgoing messages for each subscriber of the embedded broker, and cache each topic's subscribers.
 
-A publisher's message is written straight to a subscriber that keeps up. One that does not has an outbox; at its bound
-the publishers are not read any further, so that TCP holds them back, all the way to a device's spool. A subscriber that
-takes nothing for `stall_timeout_s` while its outbox is full is cut off, so one sleeping client stops nobody for long.
+A message is written directly to a subscriber that keeps up, and queued otherwise. When a queue is full, the broker
+stops reading from its publishers, so TCP backpressure reaches all the way to the devices' spools. A subscriber that
+reads nothing for `stall_timeout_s` while its queue is full is disconnected, so one stalled client cannot block the
+others for long.
 
-**Delivery**: in the order received from each publisher. What waits for a subscriber is lost with its connection: the
-acknowledgement protocol sends it again. **Bounds**: messages and bytes of each outbox, messages in flight, cached
-topics.
+Guarantees: each publisher's messages are delivered in order. Queued messages are lost with the subscriber's connection,
+and the acknowledgement protocol resends them.
+
+Limits: each queue's messages and bytes, the messages in flight and the number of cached topics are limited.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ _WRITE_BUFFER_BYTES = 256 * 1024
 _PACKET_IDS = 65535
 _CACHED_TOPICS_MAX = 20_000
 _CACHED_CHARACTERS_MAX = 512
-"""Of a topic that is cached: one may have 65,535, and anonymous clients choose them."""
+"""Longer topics are not cached, because anonymous clients can choose topics of up to 65,535 characters."""
 
 T = TypeVar("T")
 
@@ -33,64 +35,67 @@ class Stream(Protocol):
     """The writing side of a connection."""
 
     def write(self, data: bytes) -> None:
-        """Take bytes to send."""
+        """Buffer bytes for sending."""
         ...
 
     def waiting(self) -> int:
-        """Bytes taken and not yet given to the system."""
+        """Return the number of bytes that have not been passed to the operating system yet."""
         ...
 
     async def drain(self) -> None:
-        """Wait until few bytes wait."""
+        """Wait until the buffer is nearly empty."""
         ...
 
 
 def publish_head(topic: bytes, payload_bytes: int, qos: int, packet_id: int, retain: bool) -> bytes:
-    """All of an MQTT 3.1.1 PUBLISH before its payload (section 3.3); `topic` with its two bytes of length."""
+    """Encode an MQTT 3.1.1 PUBLISH up to its payload (section 3.3). `topic` includes its two-byte length prefix."""
     length = len(topic) + payload_bytes + (2 if qos else 0)
-    head = bytearray([0x30 | qos << 1 | retain])
+    header = bytearray([0x30 | qos << 1 | retain])
     while length > 0x7F:
-        head.append(length & 0x7F | 0x80)
+        header.append(length & 0x7F | 0x80)
         length >>= 7
-    head.append(length)
-    head += topic
+    header.append(length)
+    header += topic
     if qos:
-        head += packet_id.to_bytes(2, "big")
-    return bytes(head)
+        header += packet_id.to_bytes(2, "big")
+    return bytes(header)
 
 
 def matches(topic: str, topic_filter: str) -> bool:
-    """Whether a topic matches a filter (MQTT 3.1.1 section 4.7); leading wildcards match no topic with a leading $."""
+    """Return True if `topic` matches the filter (MQTT 3.1.1 section 4.7). A leading wildcard never matches `$...`."""
     if "+" not in topic_filter and "#" not in topic_filter:
         return topic_filter == topic
     if topic.startswith("$") and topic_filter[:1] in "+#":
         return False
     filters = topic_filter.split("/")
-    # No more levels than are looked at: a topic may have 65,535, and is held against every filter.
+    # Split off only the levels that are compared: a topic can have 65,535 and is tested against every filter.
     levels = topic.split("/", len(filters))
-    for at, wanted in enumerate(filters):
-        if wanted == "#":
+    for index, filter_level in enumerate(filters):
+        if filter_level == "#":
             return True
-        if at >= len(levels) or wanted not in ("+", levels[at]):
+        if index >= len(levels) or filter_level not in ("+", levels[index]):
             return False
     return len(levels) == len(filters)
 
 
 class TopicCache(Generic[T]):
-    """Topic -> those subscribed who may read it, remembered until a subscription to it changes. `T` is whatever stands
-    for a subscriber. Each device subscribes to a topic of its own, so only filters with wildcards are gone through."""
+    """Caches the authorized subscribers of each topic until a matching subscription changes.
 
-    def __init__(self, may_read: Callable[[T, str], bool] = lambda _one, _topic: True) -> None:
+    `T` is the type that represents a subscriber. Each device subscribes to its own topic, so exact filters are looked
+    up directly and only wildcard filters are scanned.
+    """
+
+    def __init__(self, may_read: Callable[[T, str], bool] = lambda _subscriber, _topic: True) -> None:
         self._may_read = may_read
         self._found: dict[str, tuple[tuple[T, int], ...]] = {}
         self._patterns: dict[str, None] = {}
 
     def clear(self) -> None:
-        """Call when who may read what has changed."""
+        """Empty the cache. Call this when the ACL changes."""
         self._found.clear()
 
     def changed(self, topic_filter: str, *, subscribed: bool) -> None:
-        """Call when a subscription was added or removed; `subscribed`: somebody still has one to this filter."""
+        """Call this after adding or removing a subscription. `subscribed` is true if the filter is still in use."""
         if "+" not in topic_filter and "#" not in topic_filter:
             self._found.pop(topic_filter, None)
             return
@@ -103,25 +108,25 @@ class TopicCache(Generic[T]):
     def subscribers(
         self, topic: str, subscriptions: Mapping[str, Iterable[tuple[T, int]]]
     ) -> tuple[tuple[T, int], ...]:
-        """Each subscriber once, with the greatest QoS among its filters that match `topic`."""
-        found = self._found.get(topic)
-        if found is None:
-            greatest: dict[int, tuple[T, int]] = {}
-            for topic_filter in (topic, *(each for each in self._patterns if matches(topic, each))):
-                for one, qos in subscriptions.get(topic_filter, ()):
-                    known = greatest.get(id(one))
-                    if known is None or known[1] < qos:
-                        greatest[id(one)] = (one, qos)
+        """Return each subscriber once, with the highest QoS among its filters that match `topic`."""
+        result = self._found.get(topic)
+        if result is None:
+            highest_qos: dict[int, tuple[T, int]] = {}
+            for topic_filter in (topic, *(pattern for pattern in self._patterns if matches(topic, pattern))):
+                for subscriber, qos in subscriptions.get(topic_filter, ()):
+                    previous = highest_qos.get(id(subscriber))
+                    if previous is None or previous[1] < qos:
+                        highest_qos[id(subscriber)] = (subscriber, qos)
             if len(self._found) >= _CACHED_TOPICS_MAX:
                 self._found.clear()
-            found = tuple(entry for entry in greatest.values() if self._may_read(entry[0], topic))
+            result = tuple(entry for entry in highest_qos.values() if self._may_read(entry[0], topic))
             if len(topic) <= _CACHED_CHARACTERS_MAX:
-                self._found[topic] = found
-        return found
+                self._found[topic] = result
+        return result
 
 
 class Outbox:
-    """Messages for one subscriber: those in flight (their packet ids) and those that wait."""
+    """The outgoing messages of one subscriber: those that are queued, and the packet ids of those in flight."""
 
     def __init__(self, stream: Stream, settings: MqttSettings, now: Callable[[], float]) -> None:
         self._stream = stream
@@ -139,11 +144,11 @@ class Outbox:
 
     @property
     def full(self) -> bool:
-        """Whether a publisher has to wait before `offer`."""
+        """Whether a publisher must wait before calling `offer`."""
         return self.bytes >= self._settings.queue_bytes_max or len(self._waiting) >= self._settings.queue_messages_max
 
     def offer(self, topic: bytes, payload: bytes | memoryview, qos: int, retain: bool = False) -> None:
-        """Send now when the subscriber keeps up, else put it in line. Ask `full` first. When closed: nothing."""
+        """Send the message now if possible, or queue it. Check `full` first. A closed queue ignores the message."""
         if self.closed:
             return
         if not self._waiting and self._may_send(qos) and self._stream.waiting() < _WRITE_BUFFER_BYTES:
@@ -156,14 +161,14 @@ class Outbox:
         self._wake.set()
 
     def acknowledged(self, packet_id: int) -> None:
-        """The subscriber has acknowledged a message; unknown ids are ignored, as MQTT wants."""
+        """Record a PUBACK. Unknown packet ids are ignored, as MQTT requires."""
         self._in_flight.discard(packet_id)
         if self._waiting:
             self._progress_at = self._now()
             self._wake.set()
 
     async def space(self) -> bool:
-        """Wait until there is room. False when the subscriber took nothing for `stall_timeout_s`: cut it off."""
+        """Wait until the queue is not full. Return False if the subscriber read nothing for `stall_timeout_s`."""
         while self.full and not self.closed:
             remaining = self._progress_at + self._settings.stall_timeout_s - self._now()
             if remaining <= 0:
@@ -177,7 +182,7 @@ class Outbox:
         return True
 
     def close(self) -> None:
-        """Forget everything, and let every waiting publisher go on."""
+        """Discard all messages and release the waiting publishers."""
         self.closed = True
         self._waiting.clear()
         self._in_flight.clear()
@@ -186,7 +191,7 @@ class Outbox:
         self._wake.set()
 
     async def run(self) -> None:
-        """Send what waits, as the subscriber takes it; ends when closed. Raises OSError when the connection is gone."""
+        """Send queued messages as the subscriber reads them, until closed. Raise OSError if the connection is lost."""
         while not self.closed:
             await self._wake.wait()
             self._wake.clear()

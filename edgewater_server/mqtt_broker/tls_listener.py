@@ -1,8 +1,10 @@
-"""The embedded broker's port with TLS: clients show a certificate, and changed certificates count without a restart.
+"""Accept TLS connections with client certificates for the embedded broker, and reload certificates without a restart.
 
-**Delivery**: the socket stays open while its certificates are replaced, so nobody is turned away. Whoever came in under
-an older list of CAs or revoked certificates has an older `trust`, and is to be closed.
-**Bounds**: HANDSHAKE_TIMEOUT_S for a handshake, CLOSE_TIMEOUT_S for a goodbye.
+Guarantees: the listening socket stays open during a reload, so no connection is refused. `trust` is a counter that
+increases whenever the CA certificates or revocation lists change. The broker must close connections that were accepted
+with an older value.
+
+Limits: a handshake times out after HANDSHAKE_TIMEOUT_S, and a TLS shutdown after CLOSE_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -26,20 +28,20 @@ _log = logging.getLogger(__name__)
 HANDSHAKE_TIMEOUT_S = 10.0
 CLOSE_TIMEOUT_S = 2.0
 ALERT_S = 0.5
-"""After it the connection of a failed handshake is closed."""
+"""After a failed handshake, the connection stays open this long so that the TLS alert can be sent."""
 STREAM_BYTES = 64 * 1024
 Connected = Callable[[int, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 TurnedAway = Callable[[str, ssl.SSLError], None]
-"""Told the client's address, and what its handshake raised."""
+"""A callback that receives the client's address and the handshake's error."""
 _ARRIVING: ContextVar[_Arrival] = ContextVar("_ARRIVING")
-"""Whose handshake it is, in the callbacks that asyncio's TLS runs for it."""
+"""The connection that the current handshake belongs to, for use in asyncio's TLS callbacks."""
 
 
 class _Handshake(ssl.SSLObject):
-    """asyncio would close a connection whose handshake fails before the alert is sent that tells the client why."""
+    """Lets the TLS alert reach the client after a failed handshake. asyncio would close the connection first."""
 
     def do_handshake(self) -> None:
-        """As the standard library's; a failure is kept, and looks like a handshake that waits for the client."""
+        """Perform the handshake. A failure is reported to the connection, and looks to asyncio like a pending read."""
         try:
             super().do_handshake()
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
@@ -50,7 +52,7 @@ class _Handshake(ssl.SSLObject):
 
 
 def common_name(writer: asyncio.StreamWriter) -> str | None:
-    """The first common name of the client's certificate; "" for a certificate without one, None without TLS."""
+    """Return the first common name in the client's certificate, "" if it has none, or None without a certificate."""
     certificate = writer.get_extra_info("peercert")
     if certificate is None:
         return None
@@ -59,7 +61,10 @@ def common_name(writer: asyncio.StreamWriter) -> str | None:
 
 
 class IdentityPort:
-    """`connected` is called with the `trust` under which a client came in; `certified`: only with a certificate."""
+    """The broker's TLS port. If `certified` is true, clients must present a certificate.
+
+    `connected` is called for each client with the value of `trust` at the time it was accepted.
+    """
 
     def __init__(self, directory: Path, connected: Connected, turned_away: TurnedAway, *, certified: bool) -> None:
         self._directory = directory
@@ -71,52 +76,52 @@ class IdentityPort:
         self.trust = 0
 
     def _changed(self) -> set[str]:
-        """The files that are not as they were at the last call."""
-        now = {}
+        """Return the names of the files that have changed since the last call."""
+        stamps = {}
         for name in (KEY, CERTIFICATE, AUTHORITIES, REVOKED):
             try:
-                found = (self._directory / name).stat()
+                file_stat = (self._directory / name).stat()
             except OSError:
-                continue  # the identity says which one it needs
-            now[name] = (found.st_ino, found.st_mtime_ns, found.st_size)
-        changed = {name for name, _ in now.items() ^ self._stamps.items()}
-        self._stamps = now
+                continue  # Loading the TLS context reports any required file that is missing.
+            stamps[name] = (file_stat.st_ino, file_stat.st_mtime_ns, file_stat.st_size)
+        changed = {name for name, _ in stamps.items() ^ self._stamps.items()}
+        self._stamps = stamps
         return changed
 
     async def open(self, host: str, port: int) -> asyncio.Server:
-        """Listen at one address. SettingsError without a certificate, OSError where the port cannot be had."""
+        """Start listening. Raise SettingsError if there is no certificate, and OSError if the port cannot be bound."""
         self._changed()
         context = self._context()
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         return await self._serve(context, socket.create_server((host, port), family=family))
 
     async def follow(self, server: asyncio.Server) -> asyncio.Server:
-        """The server that listens now: `server`, or one at the same socket when the files have changed."""
-        found = self._changed()
-        if not found:
+        """Return `server` if no file has changed, otherwise a new server on the same socket with the new files."""
+        changed = self._changed()
+        if not changed:
             return server
-        self._unused |= found
+        self._unused |= changed
         try:
             context = self._context()
         except SettingsError as error:
-            # Half of it is written; the other half will be a change too.
-            _log.warning("the former certificates stay in use: %s", error)
+            # The update is incomplete. Writing the remaining files will trigger another reload.
+            _log.warning("the previous certificates stay in use: %s", error)
             return server
         if self._unused & {AUTHORITIES, REVOKED}:
             self.trust += 1
-        following = await self._serve(context, server.sockets[0].dup())
+        new_server = await self._serve(context, server.sockets[0].dup())
         server.close()
         _log.info("new connections use the changed %s", ", ".join(sorted(self._unused)))
         self._unused.clear()
-        return following
+        return new_server
 
     def _context(self) -> ssl.SSLContext:
-        found = server_context(self._directory)
-        found.sslobject_class = _Handshake
+        context = server_context(self._directory)
+        context.sslobject_class = _Handshake
         if not self._certified:
-            # Who shows one has it checked.
-            found.verify_mode = ssl.CERT_OPTIONAL
-        return found
+            # A certificate that is presented is still verified.
+            context.verify_mode = ssl.CERT_OPTIONAL
+        return context
 
     async def _serve(self, context: ssl.SSLContext, listening: socket.socket) -> asyncio.Server:
         connected = partial(self._connected, self.trust)
@@ -126,7 +131,7 @@ class IdentityPort:
 
 
 class _Arrival(asyncio.Protocol):
-    """A connection until its handshake is over. asyncio's own server would tell nobody why one failed."""
+    """A connection during its TLS handshake. This exists because asyncio's own server does not report failures."""
 
     def __init__(self, context: ssl.SSLContext, connected: Callable[..., Awaitable[None]], failed: TurnedAway) -> None:
         self._context = context
@@ -136,7 +141,7 @@ class _Arrival(asyncio.Protocol):
         self._task: asyncio.Task[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Nothing was read yet: the whole handshake is TLS's."""
+        """Pause reading, so that the TLS layer receives the handshake from its first byte."""
         assert isinstance(transport, asyncio.Transport)
         _ARRIVING.set(self)
         self._plain = transport
@@ -144,7 +149,7 @@ class _Arrival(asyncio.Protocol):
         self._task = asyncio.ensure_future(self._secure(transport))
 
     def fail(self, error: ssl.SSLError) -> None:
-        """The handshake cannot go on; there is a moment for the alert that tells the client."""
+        """Report a failed handshake, and close the connection once the alert has had time to be sent."""
         if not self._over:
             self._over = True
             peer = self._plain.get_extra_info("peername")
@@ -154,7 +159,7 @@ class _Arrival(asyncio.Protocol):
     async def _secure(self, plain: asyncio.Transport) -> None:
         loop = asyncio.get_running_loop()
         protocol = asyncio.StreamReaderProtocol(asyncio.StreamReader(STREAM_BYTES, loop), self._connected, loop)
-        # Who just goes away, or says nothing, is no failure.
+        # A client that disconnects or stays silent is not worth reporting.
         with contextlib.suppress(OSError):
             secure = await loop.start_tls(
                 plain,

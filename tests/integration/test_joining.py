@@ -85,7 +85,10 @@ def test_a_second_machine_joins_with_one_line(machines: tuple[Machine, Machine],
             esp32, input=wrong, capture_output=True, timeout=DEADLINE_S, check=False, cwd=tmp_path
         ).returncode
         status = edgewater("status", "--dir", up.directory)
-        text = "10.77.0.2 came as 'esp-1' with a wrong password; `edgewater enroll esp-1 --password` makes a new one"
+        text = (
+            "10.77.0.2 failed to log in as 'esp-1': wrong password; "
+            "`edgewater enroll esp-1 --password` creates a new one"
+        )
         until(lambda: text in subprocess.run(status, capture_output=True, text=True, check=False).stdout, what=text)
         assert up.interrupt() == 0
     finally:

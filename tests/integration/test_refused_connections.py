@@ -75,9 +75,15 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
     ("name", "days", "theirs", "on_the_device", "at_the_broker"),
     [
         ("taken", 0, False, "", ""),
-        ("ended", -100, False, "our certificate has expired; issue a new one", "its certificate has ended; run there"),
+        (
+            "ended",
+            -100,
+            False,
+            "our certificate has expired; issue a new one",
+            "its certificate has expired; run the line",
+        ),
         ("early", 5, False, "see that the clocks are right (sudo timedatectl", "is not valid yet; our clock says"),
-        ("foreign", 0, True, "it does not know our certificate's authority", "its certificate is of another authority"),
+        ("foreign", 0, True, "it does not know our certificate's authority", "its certificate is from another CA"),
     ],
 )
 def test_certificates(
@@ -94,10 +100,10 @@ def test_certificates(
 def test_a_port_for_something_else(place: Place) -> None:
     """Plain text to the port with TLS, and TLS to the one without."""
     assert "(with TLS: mqtts://)" in place.comes(f"mqtt://127.0.0.1:{place.broker.port}")
-    place.told("it speaks no TLS, and this port does; write mqtts:// there")
+    place.told("it does not use TLS, which this port requires; write mqtts:// there")
     identity = place.identity("lost")
     assert "it speaks no TLS on this port" in place.comes(f"mqtts://127.0.0.1:{place.plain_port}", identity)
-    place.told(f"speaks TLS to a port that does not; use port {place.broker.port}")
+    place.told(f"uses TLS on a plain-text port; use port {place.broker.port}")
 
 
 def test_users_and_passwords(place: Place) -> None:
@@ -107,7 +113,7 @@ def test_users_and_passwords(place: Place) -> None:
     until(lambda: "wrong password" in _told_of(place, "esp"), what="the new user")
     url = f"127.0.0.1:{place.plain_port}"
     for login, why in (
-        ("", "showed no certificate and no password"),
+        ("", "presented no certificate and no password"),
         ("other:x@", "enroll other --password`"),
     ):
         assert "check user and password in the URL" in place.comes(f"mqtt://{login}{url}")

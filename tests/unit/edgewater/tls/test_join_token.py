@@ -73,7 +73,7 @@ def test_several_machines_join_and_go_on(place: TestedAuthority, tmp_path: Path)
     place.now_s += 2 * HOUR_S
     assert join(line, pump, "host-name").name == "pump-7"
     assert (pump / "certificate.pem").read_text() == certificate
-    with pytest.raises(StopError, match=r"was good until .*; make one with `edgewater enroll`$"):
+    with pytest.raises(StopError, match=r"expired on .*; make one with `edgewater enroll`$"):
         join(line, tmp_path / "third", "third")
     place.now_s += LIFE_S
     assert join(line_of(place), pump, "pump-7").until_s > place.now_s, "a certificate that had ended"

@@ -42,7 +42,7 @@ class TestEnrolling:
         """After its life it is good for nobody, also not for the key that used it."""
         secret, request = place.token("pump-7").secret, request_for(new_key())
         place.authority.enrol(secret, request, place.now_s + 3599)
-        with pytest.raises(RejectError, match=r"was good until 2027-01-15 09:00 UTC; .*edgewater enroll pump-7"):
+        with pytest.raises(RejectError, match=r"expired on 2027-01-15 09:00 UTC; .*edgewater enroll pump-7"):
             place.authority.enrol(secret, request, place.now_s + 3600)
 
     def test_a_request_that_is_none_costs_nothing(self, place: TestedAuthority) -> None:
@@ -129,7 +129,7 @@ class TestRotating:
         one = place.authority.authorities
         assert place.authority.rotate(place.now_s) is Step.ANNOUNCE
         assert place.renew(old, trusts=one).authorities.count("BEGIN") == 2
-        with pytest.raises(StopError, match=r"do not know the new CA.*: pump-7\. Revoke"):
+        with pytest.raises(StopError, match=r"do not trust the new CA.*: pump-7\. Revoke"):
             place.authority.rotate(place.now_s)
         assert place.renew(old).certificate == "", "now it says that it trusts both"
         assert place.authority.rotate(place.now_s) is Step.SWITCH

@@ -75,14 +75,14 @@ def test_wrong_tokens_are_slowed_down(bench: Bench, caplog: pytest.LogCaptureFix
     status, answer = bench.ask("/enrol", encode(Enrol(token.secret, "")))
     assert (status, answer) == (403, {"reason": "too many wrong tokens came from this address; wait a minute"})
     bench.server.attempts._failures.clear()
-    assert bench.ask("/enrol", encode(Enrol(token.secret, "")))[1]["reason"].startswith("this is no signing request")
-    assert caplog.text.count("a token that is not known here") == 5
+    assert bench.ask("/enrol", encode(Enrol(token.secret, "")))[1]["reason"].startswith("this is not a signing request")
+    assert caplog.text.count("presented an unknown token") == 5
     assert str(token.secret) not in caplog.text
 
 
 def test_who_may_renew(bench: Bench, tmp_path: Path) -> None:
     """A certificate of ours is asked for in the handshake; one of another authority does not come through it."""
-    assert bench.ask("/renew")[1] == {"reason": "show the certificate that is to be renewed"}
+    assert bench.ask("/renew")[1] == {"reason": "present the certificate that is to be renewed"}
     mine = bench.place.identity(tmp_path / "mine", "pump-7")
     assert bench.ask("/renew", b'{"trusts":""}', client_context(mine))[0] == 200
     other = TestedAuthority(tmp_path / "other", int(time.time())).identity(tmp_path / "theirs", "pump-7")

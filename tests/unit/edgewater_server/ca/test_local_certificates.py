@@ -29,7 +29,7 @@ def test_a_folder_is_kept_fresh_and_its_service_told(place: TestedAuthority, tmp
     key = (folder / "key.pem").read_text()
     (problem,) = folders.refresh(place.now_s)
     assert "reload command" in problem
-    assert "ended with 1" in problem
+    assert "exited with 1" in problem
     (tmp_path / "up").mkdir()
     assert folders.refresh(place.now_s) == folders.refresh(place.now_s) == []
     assert told.read_text() == "\n"

@@ -22,5 +22,5 @@ def test_the_way_out_comes_first_and_loopback_never(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(module.socket, "if_nameindex", lambda: list(enumerate([*ADDRESSES, "down0"])))
     monkeypatch.setattr(module.fcntl, "ioctl", ioctl)
-    monkeypatch.setattr(module, "_way_out", lambda: "eth1")
+    monkeypatch.setattr("edgewater_server.ca.machine_addresses._way_out", lambda: "eth1")
     assert module.machine_addresses() == ["192.0.2.3", "192.0.2.2", "192.0.2.1"]

@@ -30,7 +30,7 @@ def test_a_password_is_kept_as_a_hash(tmp_path: Path) -> None:
     assert not remove_sensor(file, "plug")
     assert list(read_sensors(file)) == ["lamp"]
     file.write_text("plug:x\n")
-    with pytest.raises(StopError, match="passwords:1 is no user"):
+    with pytest.raises(StopError, match="passwords:1 is not a user"):
         read_sensors(file)
 
 

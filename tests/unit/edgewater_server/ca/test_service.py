@@ -11,6 +11,7 @@ import pytest
 
 from edgewater.system.status_file import StatusFile, read_status
 from edgewater_server.ca import service
+from edgewater_server.ca.local_certificates import Folders
 
 
 def test_it_looks_after_its_folders_until_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -24,8 +25,8 @@ def test_it_looks_after_its_folders_until_the_end(tmp_path: Path, monkeypatch: p
             ended.set()
         return ["mqtt/ cannot be written"]
 
-    monkeypatch.setattr(service, "_STATUS_S", 0.001)
-    monkeypatch.setattr(service, "Folders", lambda _: SimpleNamespace(refresh=refresh))
+    monkeypatch.setattr("edgewater_server.ca.service._STATUS_S", 0.001)
+    monkeypatch.setattr(service, Folders.__name__, lambda _: SimpleNamespace(refresh=refresh))
     authority = SimpleNamespace(store=SimpleNamespace(setting=lambda _: "0"))
     service._look_after(cast("Any", authority), StatusFile(tmp_path, "ca"), "https://ca", ended)
     assert len(looks) == 3

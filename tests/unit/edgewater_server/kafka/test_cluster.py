@@ -66,7 +66,7 @@ def test_a_directory_of_another_cluster_is_refused(tmp_path: Path) -> None:
     """Three nodes asked for in the directory of one: an error with both numbers, and nothing changed."""
     Cluster(tmp_path, KafkaSettings())
     before = json.loads((tmp_path / "cluster.json").read_text())
-    with pytest.raises(SettingsError, match=r"cluster of 1 .* asked: 3"):
+    with pytest.raises(SettingsError, match=r"cluster of 1 .* requested: 3"):
         Cluster(tmp_path, KafkaSettings(nodes=3))
     assert json.loads((tmp_path / "cluster.json").read_text()) == before
 

@@ -64,7 +64,7 @@ def test_up_finds_what_runs_and_down_ends_it(tmp_path: Path) -> None:
         again, started = up(tmp_path, KafkaSettings(), ["false"], {"nodes": "1", "port": "0"})
         assert (again["pid"], started) == (found["pid"], False)
         with pytest.raises(
-            SettingsError, match=r"nodes 1 \(asked: 3\), heap_mib 384 \(asked: 512\).* edgewater kafka down"
+            SettingsError, match=r"nodes 1 \(requested: 3\), heap_mib 384 \(requested: 512\).* edgewater kafka down"
         ):
             up(tmp_path, KafkaSettings(nodes=3), command, {"nodes": 3, "heap_mib": "512"})
     finally:

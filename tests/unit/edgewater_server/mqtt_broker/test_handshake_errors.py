@@ -11,7 +11,7 @@ from edgewater_server.mqtt_broker.handshake_errors import reason_of
 
 @pytest.mark.parametrize(
     ("code", "words"),
-    [(9, "not valid yet; our clock says"), (10, "has ended"), (20, "of another authority"), (23, "was revoked")],
+    [(9, "not valid yet; our clock says"), (10, "has expired"), (20, "from another CA"), (23, "was revoked")],
 )
 def test_what_is_wrong_with_a_certificate(code: int, words: str) -> None:
     """By OpenSSL's codes (x509_vfy.h)."""

@@ -28,8 +28,8 @@ def test_it_looks_at_certificates_and_passwords_anew(tmp_path: Path, monkeypatch
             os.kill(os.getpid(), signal.SIGTERM)
 
     monkeypatch.setattr(service, "_STATUS_INTERVAL_S", 0.01)
-    monkeypatch.setattr(EmbeddedBroker, "follow_identity", follow_identity)
-    monkeypatch.setattr(EmbeddedBroker, "follow_passwords", follow_passwords)
+    monkeypatch.setattr(EmbeddedBroker, EmbeddedBroker.follow_identity.__name__, follow_identity)
+    monkeypatch.setattr(EmbeddedBroker, EmbeddedBroker.follow_passwords.__name__, follow_passwords)
     assert service.run(tmp_path, MqttSettings(port=0)) == 0
     assert looks["identity"] >= 3
     status = read_status(tmp_path, "mqtt")
