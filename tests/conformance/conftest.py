@@ -1,4 +1,4 @@
-"""One log for the conformance suite, once the embedded one and once Apache Kafka: each test runs on both."""
+"""Fixtures that run each conformance test twice: against the embedded log and against Apache Kafka."""
 
 from __future__ import annotations
 
@@ -21,8 +21,11 @@ _NUMBERS = itertools.count(1)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The clients here are other people's. One of kafka-python that is closed while it connects or writes leaves that
-    socket to the collector, and the warning would fail whichever test runs then."""
+    """Ignore socket warnings from third-party clients.
+
+    A kafka-python client that is closed while it connects or writes leaves its socket to the garbage collector. The
+    resulting warning would fail whichever test is running at that time.
+    """
     for item in items:
         if item.path.parent == Path(__file__).parent:
             item.add_marker(pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning"))
@@ -30,7 +33,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @dataclass(frozen=True)
 class Log:
-    """Where it is, and which of the two it is: `embedded` or `kafka`."""
+    """The address of a log, and its kind: `embedded` or `kafka`."""
 
     kind: str
     bootstrap: str
@@ -38,7 +41,7 @@ class Log:
 
 @pytest.fixture(scope="session", params=["embedded", "kafka"])
 def any_log(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Log]:
-    """A log shared by the run: tests take names of their own from `fresh`."""
+    """A log that all tests share. Each test gets its own names from `fresh`."""
     directory = tmp_path_factory.mktemp(f"conformance-{request.param}")
     if request.param == "embedded":
         with EmbeddedLog(directory / "log", directory / "run", "--upkeep-interval-ms", "200") as embedded:
@@ -51,7 +54,7 @@ def any_log(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 def _wait_for_coordinator(bootstrap: str) -> None:
-    """A fresh Kafka makes its topic of offsets when it is first asked for a group, and has no answer until then."""
+    """Wait until Kafka has created its offsets topic, which it does on the first request for a group."""
     admin = KafkaAdminClient(bootstrap_servers=bootstrap)
 
     def coordinates() -> bool:
@@ -68,7 +71,7 @@ def _wait_for_coordinator(bootstrap: str) -> None:
 
 @pytest.fixture
 def fresh() -> Callable[[str], str]:
-    """Names that no other test uses."""
+    """Generates names that no other test uses."""
     return lambda name: f"{name}-{next(_NUMBERS)}"
 
 
@@ -82,7 +85,7 @@ def admin(any_log: Log) -> Iterator[KafkaAdminClient]:
 
 @pytest.fixture
 def outcome(request: pytest.FixtureRequest, any_log: Log) -> str:
-    """What the test's line of the matrix says of this log: `yes`, or what the client is told."""
+    """The outcome that the test's `@shows` expects on this log: `yes`, or the error that the client gets."""
     (row,) = rows_of(request.function)
     said: str = getattr(row, any_log.kind)
     return said

@@ -1,13 +1,13 @@
-"""A Faust application that counts per key: a table with its changelog, at least once, any number of workers.
+"""A Faust application that counts records per key in a table with a changelog, with any number of workers.
 
     python counting_app.py BOOTSTRAP NAME PARTITIONS DIRECTORY worker --without-web
 
-Its topics are NAME-input and NAME-output; both have PARTITIONS partitions, as the changelog has. For each record it
-sends the key's count so far to the output. DIRECTORY/ready.json has the numbers of the input's partitions that it read
-when the last rebalance was over and the table recovered.
+Its topics are NAME-input and NAME-output. Both have PARTITIONS partitions, as does the changelog. For each input
+record, it sends the key's current count to the output. After each rebalance and table recovery, it writes its input
+partitions to DIRECTORY/ready.json.
 
-**Delivery**: Faust's at_least_once: after a kill, records whose offsets were not committed count again.
-**Bounds**: the table is in memory; recovery reads the changelog from its start.
+It uses Faust's at_least_once, so records with uncommitted offsets are counted again after a kill. The table is in
+memory, and recovery reads the changelog from its start.
 """
 
 from __future__ import annotations
@@ -26,29 +26,29 @@ STANDS_STILL_S = 2.0
 
 
 class SeekingConsumer(Consumer):
-    """Faust's consumer, which hands on no record while it seeks.
+    """A Faust consumer that delivers no records while it seeks.
 
-    Faust 0.15.3 resumes the partitions of a new assignment first and seeks afterwards. Records read in between are
-    counted twice or never.
+    Faust 0.15.3 resumes newly assigned partitions before it seeks. Records that are read in between would be counted
+    twice or never.
     """
 
     async def perform_seek(self) -> None:
-        """Called when tables are recovered; Faust resumes the flow itself, after it."""
+        """Seek after table recovery. Faust resumes the flow by itself afterwards."""
         self.stop_flow()
         await super().perform_seek()
 
 
 class SeekingTransport(Transport):
-    """Faust's transport with that consumer."""
+    """A Faust transport that uses `SeekingConsumer`."""
 
     Consumer = SeekingConsumer
 
 
 class CountingApp(faust.App):
-    """Says when it is ready."""
+    """A Faust application that writes ready.json after each rebalance."""
 
     def on_rebalance_end(self) -> None:
-        """Called last, after recovery, when the partitions are read again."""
+        """Write ready.json. Faust calls this last, when recovery is done and the partitions are resumed."""
         super().on_rebalance_end()
         ready = sorted(tp.partition for tp in self.consumer.assignment() if tp.topic == NAME + "-input")
         new = DIRECTORY / "ready.json.new"
@@ -79,7 +79,7 @@ counts = app.Table("counts", key_type=str, value_type=int, default=int, partitio
 
 @app.agent(received)
 async def count(stream: Any) -> None:
-    """One more for the record's key."""
+    """Increment the count for each record's key."""
     async for event in stream.events():
         name = event.key.decode()
         counts[name] += 1
@@ -88,10 +88,10 @@ async def count(stream: Any) -> None:
 
 @app.task
 async def read_again() -> None:
-    """Seek back when recovery stands still.
+    """Seek back when recovery stalls.
 
-    Faust 0.15.3 drops changelog records that it fetches while a rebalance goes on, and then waits for them for ever
-    (about one rebalance in ten, seen on Apache Kafka). Records that it has applied already it passes over.
+    Faust 0.15.3 drops changelog records that it fetches during a rebalance, and then waits for them forever (in about
+    one rebalance in ten on Apache Kafka). It skips records that it has already applied.
     """
     recovery = app.tables.recovery
     before: dict[Any, int | None] = {}

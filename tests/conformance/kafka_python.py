@@ -1,4 +1,4 @@
-"""kafka-python's clients as the tests of this folder use them."""
+"""Helpers for the conformance tests that use kafka-python's clients."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .conftest import Log
 
 @contextlib.contextmanager
 def producing(log: Log, **options: Any) -> Iterator[KafkaProducer]:
-    """A producer with acks=all unless told otherwise."""
+    """Create a producer, with acks=all by default."""
     producer = KafkaProducer(**{"bootstrap_servers": log.bootstrap, "acks": "all", **options})
     try:
         yield producer
@@ -26,7 +26,7 @@ def producing(log: Log, **options: Any) -> Iterator[KafkaProducer]:
 
 @contextlib.contextmanager
 def consuming(log: Log, *topics: str, **options: Any) -> Iterator[KafkaConsumer]:
-    """A consumer."""
+    """Create a consumer."""
     consumer = KafkaConsumer(*topics, bootstrap_servers=log.bootstrap, **options)
     try:
         yield consumer
@@ -35,7 +35,7 @@ def consuming(log: Log, *topics: str, **options: Any) -> Iterator[KafkaConsumer]
 
 
 def made(admin: KafkaAdminClient, name: str, partitions: int = 1, **configs: str) -> str:
-    """A topic with settings (underscores stand for dots), once everybody knows it."""
+    """Create a topic and wait until it is visible. Underscores in the names of settings stand for dots."""
     topic_configs = {key.replace("_", "."): value for key, value in configs.items()}
     admin.create_topics([NewTopic(name, partitions, 1, topic_configs=topic_configs)])
     admin.wait_for_topics([name], timeout_ms=DEADLINE_S * 1000)
@@ -43,7 +43,7 @@ def made(admin: KafkaAdminClient, name: str, partitions: int = 1, **configs: str
 
 
 def filled(log: Log, topic: str, counts: list[int]) -> None:
-    """Send that many records, b"0", b"1" ..., to each partition."""
+    """Send this many records (b"0", b"1" and so on) to each partition."""
     with producing(log) as producer:
         sent = [producer.send(topic, b"%d" % i, partition=p) for p, count in enumerate(counts) for i in range(count)]
         for future in sent:
@@ -51,7 +51,7 @@ def filled(log: Log, topic: str, counts: list[int]) -> None:
 
 
 def values_of(consumer: KafkaConsumer, count: int) -> list[Any]:
-    """The next `count` records."""
+    """Return the next `count` records."""
     found: list[Any] = []
 
     def enough() -> bool:
@@ -64,10 +64,9 @@ def values_of(consumer: KafkaConsumer, count: int) -> list[Any]:
 
 
 def group_member(log: Log, topic: str, group: str, **options: Any) -> KafkaConsumer:
-    """A member of a group.
+    """Create a group member that loads the topic's metadata before it joins.
 
-    It knows the topic before it joins: a leader of kafka-python 3.0 that does not gives nobody anything, and may not
-    look again before its metadata is old.
+    A kafka-python 3.0 leader without that metadata assigns nothing, and may not refresh it until it is stale.
     """
     defaults = {
         "bootstrap_servers": log.bootstrap, "group_id": group, "auto_offset_reset": "earliest",
@@ -80,7 +79,7 @@ def group_member(log: Log, topic: str, group: str, **options: Any) -> KafkaConsu
 
 
 def has(consumer: KafkaConsumer, partitions: int) -> None:
-    """Poll until the member has that many partitions; for one alone: members that share must all go on polling."""
+    """Poll until the member has this many partitions. Use it for a single member only, since several must all poll."""
 
     def assigned() -> bool:
         consumer.poll(100)

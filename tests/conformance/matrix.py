@@ -1,4 +1,6 @@
-"""What each client does with each log: written beside the test that shows it, and printed as the table of the docs.
+"""Record which client features work with each log, next to the tests that show it, and print them as a table.
+
+Tests declare their rows like this:
 
     @shows("kafka-python 3.0", "static membership")
     def test_...(any_log, ...): ...
@@ -7,9 +9,7 @@
     def test_...(any_log, outcome, ...):         # outcome: "yes" on Kafka, the error's name on the embedded log
         assert found == outcome
 
-    .venv/bin/python -m tests.conformance.matrix    # the table, for clients.md
-
-**Delivery**: nothing is kept. **Bounds**: none needed.
+`python -m tests.conformance.matrix` prints the table for clients.md.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ YES = "yes"
 
 @dataclass(frozen=True, order=True)
 class Row:
-    """One line of the table; `embedded` and `kafka` are `yes` or what the client is told."""
+    """A row of the table. `embedded` and `kafka` are `yes`, or the error that the client gets."""
 
     client: str
     feature: str
@@ -35,7 +35,7 @@ class Row:
 
 
 def shows(client: str, feature: str, *, embedded: str = YES, kafka: str = YES) -> Callable[[Test], Test]:
-    """The test runs `feature` with `client` on both logs and ends as said; may be given more than once."""
+    """Declare that the test exercises `feature` with `client` on both logs, with these outcomes. May be repeated."""
 
     def mark(test: Test) -> Test:
         rows_of(test).append(Row(client, feature, embedded, kafka))
@@ -45,22 +45,22 @@ def shows(client: str, feature: str, *, embedded: str = YES, kafka: str = YES) -
 
 
 def rows_of(test: Callable[..., Any]) -> list[Row]:
-    """The rows that this test shows."""
+    """Return the rows that this test declares."""
     rows: list[Row] = test.__dict__.setdefault("shown", [])
     return rows
 
 
 def shown_by_tests() -> list[Callable[..., Any]]:
-    """All tests of this folder that show something."""
-    found: list[Callable[..., Any]] = []
+    """Return all tests in this folder that declare rows."""
+    tests: list[Callable[..., Any]] = []
     for path in sorted(Path(__file__).parent.glob("test_*.py")):
         module = importlib.import_module(f"tests.conformance.{path.stem}")
-        found += [each for each in vars(module).values() if getattr(each, "shown", None)]
-    return found
+        tests += [member for member in vars(module).values() if getattr(member, "shown", None)]
+    return tests
 
 
 def table() -> str:
-    """The table in Markdown: one line for each client and outcome, with its features."""
+    """Return the Markdown table, with one line for each client and outcome that lists its features."""
     features: dict[tuple[str, str, str], list[str]] = {}
     for row in sorted({row for test in shown_by_tests() for row in rows_of(test)}):
         features.setdefault((row.client, row.embedded, row.kafka), []).append(row.feature)

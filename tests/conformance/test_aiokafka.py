@@ -1,4 +1,4 @@
-"""aiokafka on both logs, as Faust uses it: idempotent producer, group consumer, two members, a seek."""
+"""Test aiokafka on both logs as Faust uses it: an idempotent producer, consumer groups and seeks."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Fresh = Callable[[str], str]
 
 
 async def made(log: Log, name: str, partitions: int) -> None:
-    """A topic."""
+    """Create a topic."""
     admin = AIOKafkaAdminClient(bootstrap_servers=log.bootstrap)
     await admin.start()
     try:
@@ -29,8 +29,7 @@ async def made(log: Log, name: str, partitions: int) -> None:
 
 
 @shows("aiokafka 0.14", "idempotent producer, group of two members, commits")
-def test_two_members_read_all_between_them(any_log: Log, fresh: Fresh) -> None:
-    """What was sent is read once in all, and both take part; commits are there afterwards."""
+def test_two_group_members_read_every_record_once_and_commit(any_log: Log, fresh: Fresh) -> None:
     name, group = fresh("aio"), fresh("group")
 
     async def story() -> tuple[list[int], set[int], dict[int, int]]:
@@ -70,8 +69,7 @@ def test_two_members_read_all_between_them(any_log: Log, fresh: Fresh) -> None:
 
 
 @shows("aiokafka 0.14", "seek")
-def test_a_seek_reads_again(any_log: Log, fresh: Fresh) -> None:
-    """Seeking back gives the same records at the same offsets."""
+def test_seeking_back_returns_the_same_records(any_log: Log, fresh: Fresh) -> None:
     name = fresh("seek")
 
     async def story() -> list[list[tuple[int, bytes]]]:
@@ -100,8 +98,7 @@ def test_a_seek_reads_again(any_log: Log, fresh: Fresh) -> None:
 
 
 @shows("aiokafka 0.14", "admin: topics, partitions, groups and their offsets; offsets by time")
-def test_the_admin_client(any_log: Log, fresh: Fresh) -> None:
-    """Topics grow and go; offsets of a group are listed; the first and last offset and one by time are found."""
+def test_admin_client_manages_topics_and_lists_offsets(any_log: Log, fresh: Fresh) -> None:
     name, group = fresh("admin"), fresh("group")
 
     async def story() -> None:
@@ -125,7 +122,7 @@ def test_the_admin_client(any_log: Log, fresh: Fresh) -> None:
             offsets = await admin.list_consumer_group_offsets(group)
             assert {key: (each.offset, each.metadata) for key, each in offsets.items()} == {partition: (3, "note")}
             await admin.create_partitions({name: NewPartitions(3)})
-            # Kafka's node hears of changes from its controller, after they are answered.
+            # A Kafka node learns of a change from its controller only after the request has been answered.
             async with asyncio.timeout(DEADLINE_S):
                 while len((await admin.describe_topics([name]))[0]["partitions"]) < 3:  # noqa: ASYNC110 - it tells nobody
                     await asyncio.sleep(0.05)
@@ -140,8 +137,7 @@ def test_the_admin_client(any_log: Log, fresh: Fresh) -> None:
 
 
 @shows("aiokafka 0.14", "transactions", embedded="TransactionalIdAuthorizationFailed")
-def test_transactions(any_log: Log, fresh: Fresh, outcome: str) -> None:
-    """The embedded log refuses them for good; Kafka commits."""
+def test_transactions_commit_on_kafka_and_fail_on_the_embedded_log(any_log: Log, fresh: Fresh, outcome: str) -> None:
     name = fresh("transactions")
 
     async def story() -> str:

@@ -1,6 +1,6 @@
-"""Compacted topics on both logs: the last value of each key is there, offsets never change, readers go on.
+"""Test compacted topics on both logs: each key's last value stays, offsets never change, and readers continue.
 
-Apache Kafka's cleaner sleeps 15 s between two looks; it is told to look five times a second.
+Apache Kafka's cleaner normally sleeps 15 s between runs. Here it runs five times a second.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Fresh = Callable[[str], str]
 Found = dict[int, tuple[bytes | None, bytes | None]]
 KEYS, ROUNDS = 10, 20
 FUTURE_MS = 10_000
-"""Beyond segment.ms, so that a record with this much more on its clock finishes the segment before it."""
+"""More than segment.ms, so that a record with a timestamp this much later rolls the segment."""
 COMPACTED = {
     "cleanup.policy": "compact",
     "segment.ms": "1000",
@@ -41,7 +41,7 @@ COMPACTED = {
 
 @pytest.fixture
 def eager(any_log: Log) -> Log:
-    """The log, looking often for what is to be compacted."""
+    """The log, configured to check for compaction often."""
     if any_log.kind == "kafka":
         confluent = AdminClient({"bootstrap.servers": any_log.bootstrap})
         entry = ConfigEntry("log.cleaner.backoff.ms", "200", incremental_operation=AlterConfigOpType.SET)
@@ -54,7 +54,6 @@ def eager(any_log: Log) -> Log:
 
 @pytest.fixture
 def admin(eager: Log) -> Iterator[KafkaAdminClient]:
-    """An admin client."""
     client = KafkaAdminClient(bootstrap_servers=eager.bootstrap)
     yield client
     client.close()
@@ -62,21 +61,20 @@ def admin(eager: Log) -> Iterator[KafkaAdminClient]:
 
 @pytest.fixture
 def producer(eager: Log) -> Iterator[KafkaProducer]:
-    """A producer with acks=all."""
     client = KafkaProducer(bootstrap_servers=eager.bootstrap, acks="all", compression_type="gzip")
     yield client
     client.close(timeout=5)
 
 
 def made(admin: KafkaAdminClient, name: str) -> str:
-    """A compacted topic, once everybody knows it."""
+    """Create a compacted topic and wait until it is visible."""
     admin.create_topics([NewTopic(name, 1, 1, topic_configs=dict(COMPACTED))])
     admin.wait_for_topics([name], timeout_ms=DEADLINE_S * 1000)
     return name
 
 
 def from_offset(log: Log, name: str, offset: int) -> Found:
-    """Every record from an offset to the end, with kafka-python."""
+    """Read all records from an offset to the end, using kafka-python."""
     partition = TopicPartition(name, 0)
     consumer = KafkaConsumer(bootstrap_servers=log.bootstrap, enable_auto_commit=False)
     try:
@@ -97,7 +95,7 @@ def from_offset(log: Log, name: str, offset: int) -> Found:
 
 
 def from_offset_confluent(log: Log, name: str, offset: int, last: int) -> Found:
-    """Every record from an offset to the one at `last`, with librdkafka."""
+    """Read all records from an offset up to `last`, using librdkafka."""
     consumer = ConfluentConsumer({"bootstrap.servers": log.bootstrap, "group.id": name, "enable.auto.commit": False})
     try:
         consumer.assign([ConfluentPartition(name, 0, offset)])
@@ -117,7 +115,7 @@ def from_offset_confluent(log: Log, name: str, offset: int, last: int) -> Found:
 
 
 def filled(producer: KafkaProducer, name: str, begin_ms: int) -> Found:
-    """KEYS keys written ROUNDS times, tombstones of the first two, and a record that finishes the segment."""
+    """Write KEYS keys ROUNDS times, then tombstones for the first two, then a record that rolls the segment."""
     written: Found = {}
 
     def put(key: bytes, value: bytes | None, time_ms: int) -> None:
@@ -135,10 +133,9 @@ def filled(producer: KafkaProducer, name: str, begin_ms: int) -> Found:
     return written
 
 
-def test_the_last_value_of_each_key_stays(
+def test_compaction_keeps_the_last_value_of_each_key_at_its_offset(
     eager: Log, admin: KafkaAdminClient, producer: KafkaProducer, fresh: Fresh
 ) -> None:
-    """After compaction: last values at their offsets, deleted keys gone, positions anywhere in between still good."""
     log = eager
     name, group = made(admin, fresh("compacted")), fresh("standing")
     begin_ms = int(time.time() * 1000)
@@ -181,10 +178,9 @@ def test_the_last_value_of_each_key_stays(
     assert max(from_offset(log, name, 0)) == end
 
 
-def test_what_a_compacted_topic_refuses(
+def test_compacted_topic_rejects_keyless_records_deletes_and_conflicting_settings(
     eager: Log, admin: KafkaAdminClient, producer: KafkaProducer, fresh: Fresh
 ) -> None:
-    """A record without a key, deletion by offset, settings that contradict each other: each has its code."""
     name = made(admin, fresh("refusing"))
     refused = KafkaProducer(bootstrap_servers=eager.bootstrap, acks="all", compression_type="gzip")
     with pytest.raises(kafka_errors.InvalidRecordError):

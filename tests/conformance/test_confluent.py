@@ -1,4 +1,4 @@
-"""librdkafka (confluent-kafka) on both logs: its admin, its idempotent producer, its groups."""
+"""Test the admin client, idempotent producer and consumer groups of librdkafka (confluent-kafka) on both logs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
 
 def made(log: Log, name: str, partitions: int = 1, **configs: str) -> str:
-    """A topic with settings (underscores stand for dots)."""
+    """Create a topic. Underscores in the names of settings stand for dots."""
     admin = AdminClient({"bootstrap.servers": log.bootstrap})
     config = {key.replace("_", "."): value for key, value in configs.items()}
     admin.create_topics([NewTopic(name, partitions, 1, config=config)])[name].result(DEADLINE_S)
@@ -28,7 +28,7 @@ def made(log: Log, name: str, partitions: int = 1, **configs: str) -> str:
 
 
 def sent(log: Log, topic: str, values: list[bytes], **options: Any) -> list[Any]:
-    """Send all to partition 0; the delivery reports in order: offset, or error."""
+    """Send all values to partition 0, and return the offset or error of each in order."""
     producer = Producer({"bootstrap.servers": log.bootstrap, "enable.idempotence": True, **options})
     reports: list[Any] = []
     for value in values:
@@ -40,7 +40,7 @@ def sent(log: Log, topic: str, values: list[bytes], **options: Any) -> list[Any]
 
 
 def read(log: Log, topic: str, count: int) -> list[Any]:
-    """The first `count` messages of partition 0, by assignment."""
+    """Return the first `count` messages of partition 0, using manual assignment."""
     consumer = Consumer({"bootstrap.servers": log.bootstrap, "group.id": "assigned", "enable.auto.commit": False})
     consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
     found: list[Any] = []
@@ -58,8 +58,7 @@ def read(log: Log, topic: str, count: int) -> list[Any]:
 
 @pytest.mark.parametrize("codec", CODECS)
 @shows("confluent-kafka 2.16", "producer: idempotent, every codec")
-def test_records_of_every_codec(any_log: Log, fresh: Fresh, codec: str) -> None:
-    """What the idempotent producer sends is read back in order, whatever compresses it."""
+def test_records_round_trip_with_every_codec(any_log: Log, fresh: Fresh, codec: str) -> None:
     name = made(any_log, fresh(f"codec-{codec}"))
     values = [b"%d " % number * 20 for number in range(400)]
     options = {"compression.type": codec, "linger.ms": 20}
@@ -68,8 +67,7 @@ def test_records_of_every_codec(any_log: Log, fresh: Fresh, codec: str) -> None:
 
 
 @shows("confluent-kafka 2.16", "producer: a message that is too large")
-def test_a_message_that_is_too_large(any_log: Log, fresh: Fresh) -> None:
-    """The delivery report says so, and the next message goes on."""
+def test_oversized_message_fails_and_the_next_succeeds(any_log: Log, fresh: Fresh) -> None:
     name = made(any_log, fresh("small"), max_message_bytes="1000")
     (report,) = sent(any_log, name, [b"x" * 5000], **{"enable.idempotence": False})
     assert report.code() == KafkaError.MSG_SIZE_TOO_LARGE
@@ -77,8 +75,7 @@ def test_a_message_that_is_too_large(any_log: Log, fresh: Fresh) -> None:
 
 
 @shows("confluent-kafka 2.16", "admin: topics and partitions, and those that cannot be")
-def test_topics_that_cannot_be(any_log: Log, fresh: Fresh) -> None:
-    """Wrong settings and doubles have their codes."""
+def test_invalid_or_duplicate_topic_gets_its_error_code(any_log: Log, fresh: Fresh) -> None:
     admin = AdminClient({"bootstrap.servers": any_log.bootstrap})
     name = made(any_log, fresh("made"))
     for topic, code in (
@@ -97,8 +94,7 @@ def test_topics_that_cannot_be(any_log: Log, fresh: Fresh) -> None:
 
 
 @shows("confluent-kafka 2.16", "group: commit, go on there, lag")
-def test_a_group_goes_on_where_it_committed(any_log: Log, fresh: Fresh) -> None:
-    """Subscribed, committed by hand, closed: the next member gets the rest; the lag can be computed."""
+def test_group_resumes_from_its_committed_offsets(any_log: Log, fresh: Fresh) -> None:
     name, group = made(any_log, fresh("group"), 2), fresh("group")
     producer = Producer({"bootstrap.servers": any_log.bootstrap})
     for number in range(20):
@@ -141,8 +137,7 @@ def test_a_group_goes_on_where_it_committed(any_log: Log, fresh: Fresh) -> None:
 
 
 @shows("confluent-kafka 2.16", "transactions", embedded="TRANSACTIONAL_ID_AUTHORIZATION_FAILED")
-def test_transactions(any_log: Log, fresh: Fresh, outcome: str) -> None:
-    """The embedded log refuses them with an error that ends the attempt; Kafka commits."""
+def test_transactions_commit_on_kafka_and_fail_on_the_embedded_log(any_log: Log, fresh: Fresh, outcome: str) -> None:
     name = made(any_log, fresh("transactions"))
     producer = Producer({"bootstrap.servers": any_log.bootstrap, "transactional.id": fresh("t")})
     try:

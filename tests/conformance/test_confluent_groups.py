@@ -1,4 +1,4 @@
-"""librdkafka on both logs: cooperative and static members, the newer group protocol, and the admin client's groups."""
+"""Test librdkafka's groups on both logs: cooperative and static members, the new group protocol, and group admin."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ PATIENCE_S = 3.0
 
 
 def made(log: Log, name: str) -> str:
-    """A topic with some partitions."""
+    """Create a topic with several partitions."""
     admin = AdminClient({"bootstrap.servers": log.bootstrap})
     admin.create_topics([NewTopic(name, PARTITIONS, 1)])[name].result(DEADLINE_S)
     until(lambda: len(admin.list_topics(name, timeout=DEADLINE_S).topics[name].partitions) == PARTITIONS)
@@ -42,7 +42,7 @@ def made(log: Log, name: str) -> str:
 
 
 def member(log: Log, topic: str, group: str, events: list[tuple[str, list[int]]], **options: Any) -> Consumer:
-    """A member of a group that writes down what it gets and gives up; underscores in options stand for dots."""
+    """Create a group member that records its assignments and revocations. Underscores in options stand for dots."""
     settings = {
         "bootstrap.servers": log.bootstrap, "group.id": group, "auto.offset.reset": "earliest",
         **{key.replace("_", "."): value for key, value in options.items()},
@@ -57,15 +57,14 @@ def member(log: Log, topic: str, group: str, events: list[tuple[str, list[int]]]
 
 
 def have(consumers: list[Consumer], count: int) -> bool:
-    """Poll all once; whether each has that many partitions."""
+    """Poll each member once, and return whether each has this many partitions."""
     for consumer in consumers:
         consumer.poll(0.05)
     return all(len(consumer.assignment()) == count for consumer in consumers)
 
 
 @shows("confluent-kafka 2.16", "cooperative-sticky group")
-def test_cooperative_members(any_log: Log, fresh: Fresh) -> None:
-    """When a second member comes the first gives up only what it loses, and goes on with the rest."""
+def test_cooperative_rebalance_revokes_only_the_moved_partitions(any_log: Log, fresh: Fresh) -> None:
     name, group = made(any_log, fresh("cooperative")), fresh("group")
     options = {
         "partition_assignment_strategy": "cooperative-sticky", "session_timeout_ms": 6000, "heartbeat_interval_ms": 300,
@@ -84,8 +83,7 @@ def test_cooperative_members(any_log: Log, fresh: Fresh) -> None:
 
 
 @shows("confluent-kafka 2.16", "static membership: back without a rebalance, a second one fences the first")
-def test_static_members(any_log: Log, fresh: Fresh) -> None:
-    """The same name again has the partitions at once; the one that had it is fenced for good."""
+def test_static_member_takes_over_at_once_and_fences_its_predecessor(any_log: Log, fresh: Fresh) -> None:
     name, group = made(any_log, fresh("static")), fresh("group")
     options = {"group_instance_id": "one", "session_timeout_ms": 6000, "heartbeat_interval_ms": 300}
     first = member(any_log, name, group, [], **options)
@@ -104,8 +102,8 @@ def test_static_members(any_log: Log, fresh: Fresh) -> None:
 
 
 @shows("confluent-kafka 2.16", "group.protocol=consumer (KIP-848)", embedded="no partitions: use classic")
-def test_the_newer_group_protocol(any_log: Log, fresh: Fresh, outcome: str) -> None:
-    """Kafka gives partitions; a log without the request is never asked, and librdkafka waits without an error."""
+def test_new_group_protocol_works_only_on_kafka(any_log: Log, fresh: Fresh, outcome: str) -> None:
+    """A log that lacks the request is never asked, and librdkafka waits without an error."""
     name, group = made(any_log, fresh("newer")), fresh("group")
     consumer = member(any_log, name, group, [], group_protocol="consumer")
     until_s = time.monotonic() + (PATIENCE_S if any_log.kind == "embedded" else DEADLINE_S)
@@ -117,8 +115,7 @@ def test_the_newer_group_protocol(any_log: Log, fresh: Fresh, outcome: str) -> N
 
 
 @shows("confluent-kafka 2.16", "admin: groups and their offsets, settings, offsets of partitions")
-def test_the_admin_client(any_log: Log, fresh: Fresh) -> None:
-    """What tools ask for: groups by state, offsets set and read, settings set and read, first and last offsets."""
+def test_admin_client_manages_groups_offsets_and_settings(any_log: Log, fresh: Fresh) -> None:
     name, group = made(any_log, fresh("admin")), fresh("group")
     producer = Producer({"bootstrap.servers": any_log.bootstrap})
     for number in range(10):

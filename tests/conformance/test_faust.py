@@ -1,8 +1,9 @@
-"""Faust on both logs: a table with its changelog, two workers, a rebalance, a kill, and the take-over.
+"""Test Faust on both logs: a table with a changelog, two workers, a rebalance, a kill and the takeover.
 
-The workers say when they are ready (counting_app.py); counts are read from the output topic and from the changelog.
-Faust runs without standby replicas: with them a worker may wait for ever, when a standby partition becomes its own, for
-changelog records that it has read already (Faust 0.15.3 on Apache Kafka).
+The workers (counting_app.py) report when they are ready. Counts are read from the output topic and the changelog.
+
+Faust runs without standby replicas. With them, a worker that takes over a standby partition may wait forever for
+changelog records that it has already read (Faust 0.15.3 on Apache Kafka).
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class Worker:
         self.output = directory / f"worker-{number}.log"
         self._directory = directory / str(number)
         self._directory.mkdir()
-        # Nothing listens at the port: it is a part of the worker's name, which has to be its own.
+        # Nothing listens on the port. It is part of the worker's name, which must be unique.
         names = ["--web-host", "127.0.0.1", "--web-port", str(6066 + number)]
         arguments = [log.bootstrap, name, str(PARTITIONS), str(self._directory), "worker", "--without-web", *names]
         with self.output.open("wb") as output:
@@ -44,13 +45,13 @@ class Worker:
             )  # fmt: skip
 
     def has(self, partitions: int) -> bool:
-        """Whether it last said that it reads that many."""
+        """Return whether the worker last reported this many partitions."""
         assert self.process.poll() is None, self.output.read_text("utf-8")[-4000:]
         ready = self._directory / "ready.json"
         return ready.exists() and len(json.loads(ready.read_text("utf-8"))) == partitions
 
     def end(self, *, kill: bool) -> int:
-        """kill -9 or SIGTERM, and the exit status."""
+        """Stop the worker with SIGKILL or SIGTERM, and return its exit status."""
         if kill:
             self.process.kill()
         else:
@@ -59,7 +60,7 @@ class Worker:
 
 
 class Story:
-    """What was sent and what was counted."""
+    """Tracks the records sent to the application and the counts that it has produced."""
 
     def __init__(self, log: Log, name: str, producer: KafkaProducer, directory: Path) -> None:
         self.log, self.name, self.directory = log, name, directory
@@ -71,12 +72,12 @@ class Story:
         self._output.assign([TopicPartition(f"{name}-output", number) for number in range(PARTITIONS)])
 
     def start(self) -> Worker:
-        """One more worker."""
+        """Start another worker."""
         self.workers.append(Worker(self.log, self.name, self.directory, len(self.workers)))
         return self.workers[-1]
 
     def send(self, each: int) -> None:
-        """That many more records for each key."""
+        """Send this many more records for each key."""
         for number, key in enumerate(KEYS):
             for _ in range(each):
                 self._producer.send(f"{self.name}-input", b"x", key=key.encode(), partition=number % PARTITIONS)
@@ -84,7 +85,7 @@ class Story:
         self._producer.flush(DEADLINE_S)
 
     def all_counted(self) -> bool:
-        """Read on; whether every key's count is at least what was sent."""
+        """Read more output, and return whether every key's count has reached the number sent."""
         for records in self._output.poll(100).values():
             for record in records:
                 key = record.key.decode()
@@ -92,14 +93,14 @@ class Story:
         return all(self.counted.get(key, 0) >= count for key, count in self.sent.items())
 
     def all_read(self) -> bool:
-        """Read on; whether nothing is left of what the workers said."""
+        """Read more output, and return whether all of it has been read."""
         places = list(self._output.assignment())
         ends = self._output.end_offsets(places)
         self.all_counted()
         return all(self._output.position(place) >= end for place, end in ends.items())
 
     def changelog(self) -> dict[str, int]:
-        """The table as a worker would restore it."""
+        """Return the table as a worker would restore it."""
         topic = f"{self.name}-counts-changelog"
         partitions = [TopicPartition(topic, number) for number in range(PARTITIONS)]
         table: dict[str, int] = {}
@@ -116,7 +117,7 @@ class Story:
         return table
 
     def close(self) -> None:
-        """End what runs."""
+        """Stop the running workers."""
         for worker in self.workers:
             if worker.process.poll() is None:
                 worker.end(kill=True)
@@ -125,7 +126,7 @@ class Story:
 
 @pytest.fixture
 def story(any_log: Log, admin: KafkaAdminClient, fresh: Callable[[str], str], tmp_path: Path) -> Iterator[Story]:
-    """An application of its own, with its topics."""
+    """A separate application with its own topics."""
     name = fresh("counting")
     made(admin, f"{name}-input", PARTITIONS)
     made(admin, f"{name}-output", PARTITIONS)
@@ -139,8 +140,7 @@ def story(any_log: Log, admin: KafkaAdminClient, fresh: Callable[[str], str], tm
 
 @pytest.mark.long
 @shows("Faust (aiokafka)", "table with changelog; two workers; rebalance; kill -9 and take-over")
-def test_two_workers_one_killed(story: Story) -> None:
-    """Counts are exact while nobody is killed; after a kill none is missing, and the changelog has the same table."""
+def test_counts_are_exact_until_a_worker_is_killed_and_complete_afterwards(story: Story) -> None:
     first = story.start()
     until(lambda: first.has(4), what="the first worker alone")
     story.send(30)
@@ -156,8 +156,8 @@ def test_two_workers_one_killed(story: Story) -> None:
     until(lambda: second.has(4), what="the second worker to take over")
     until(story.all_counted, what="counts after the take-over")
     assert second.end(kill=False) == 0, second.output.read_text("utf-8")[-4000:]
-    # What counts again may still be on its way when everything has counted once.
+    # Repeated counts may still be in transit when every record has been counted once.
     until(story.all_read, what="the end of the output")
-    # At least once: what was read since the last rebalance and not committed counts again, and only that.
+    # At least once: only records read since the last rebalance and not committed are counted again.
     assert all(count <= story.sent[key] + 60 for key, count in story.counted.items()), story.counted
     assert story.changelog() == story.counted

@@ -1,4 +1,4 @@
-"""The Java client on both logs: two programs, whose printed outcomes must be the same."""
+"""Run two Java client programs against both logs, and compare the outcomes that they print."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ static member stays: [one]
 
 @pytest.fixture(scope="module")
 def classes(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The programs, compiled."""
+    """The compiled programs."""
     requires("kafka")
     requires("jdk")
     folder = tmp_path_factory.mktemp("classes")
@@ -62,7 +62,7 @@ def classes(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def outcomes(classes: Path, program: str, log: Log, name: str) -> tuple[str, str]:
-    """What the program prints, and the end of its standard error."""
+    """Run a program, and return its output and the end of its standard error."""
     java = java_command()
     assert java is not None
     done = subprocess.run(
@@ -74,38 +74,41 @@ def outcomes(classes: Path, program: str, log: Log, name: str) -> tuple[str, str
 
 
 @shows("Java 4.4", "admin, idempotent zstd producer, group, commits, offsets, delete records")
-def test_the_java_client(any_log: Log, fresh: Callable[[str], str], classes: Path) -> None:
-    """Admin, idempotent zstd producer, group consumer, offsets and deletions end as on Apache Kafka."""
+def test_java_admin_producer_and_consumer_behave_as_on_kafka(
+    any_log: Log, fresh: Callable[[str], str], classes: Path
+) -> None:
     found, errors = outcomes(classes, "Conformance", any_log, fresh("java"))
     assert found == OUTCOMES, errors
 
 
 @pytest.fixture(scope="module")
 def groups(any_log: Log, classes: Path) -> tuple[str, str]:
-    """What the program about groups prints, run once for each log."""
+    """The output of the program that tests groups. It runs once for each log."""
     return outcomes(classes, "Groups", any_log, "java-groups")
 
 
 @shows("Java 4.4", "every codec; cooperative-sticky group; static membership")
-def test_groups_of_the_java_client(any_log: Log, groups: tuple[str, str]) -> None:
-    """Every codec, cooperative members, and a static one that comes back in the same generation."""
+def test_java_client_handles_every_codec_and_cooperative_and_static_members(
+    any_log: Log, groups: tuple[str, str]
+) -> None:
     found, errors = groups
     assert found.startswith(GROUPS), found + errors
 
 
 @shows("Java 4.4", "transactions", embedded="TransactionalIdAuthorizationException")
-def test_transactions_of_the_java_client(any_log: Log, groups: tuple[str, str], outcome: str) -> None:
-    """Refused for good, or committed."""
+def test_java_transactions_commit_on_kafka_and_fail_on_the_embedded_log(
+    any_log: Log, groups: tuple[str, str], outcome: str
+) -> None:
     assert f"\ntransactions: {outcome}\n" in groups[0], groups[1]
 
 
 @shows("Java 4.4", "group.protocol=consumer (KIP-848)", embedded="UnsupportedVersionException")
-def test_newer_groups_of_the_java_client(any_log: Log, groups: tuple[str, str], outcome: str) -> None:
-    """The client says that the log does not have the protocol, and how to go on."""
+def test_java_new_group_protocol_works_only_on_kafka(any_log: Log, groups: tuple[str, str], outcome: str) -> None:
     assert f"\nnewer groups: {outcome}\n" in groups[0], groups[1]
 
 
 @shows("Java 4.4", "share groups (KIP-932)", embedded="UnsupportedVersionException")
-def test_share_groups_of_the_java_client(any_log: Log, groups: tuple[str, str], outcome: str) -> None:
-    """The client says that the log does not have them."""
+def test_java_share_groups_are_unsupported_on_the_embedded_log(
+    any_log: Log, groups: tuple[str, str], outcome: str
+) -> None:
     assert f"\nshare groups: {outcome}\n" in groups[0], groups[1]

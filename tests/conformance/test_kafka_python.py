@@ -1,4 +1,4 @@
-"""kafka-python on both logs: admin, producer, consumer and groups end with the same outcomes."""
+"""Test that kafka-python's admin client, producer, consumer and groups behave the same on both logs."""
 
 from __future__ import annotations
 
@@ -21,8 +21,7 @@ Fresh = Callable[[str], str]
 
 
 @shows("kafka-python 3.0", "admin: topics and partitions, and those that cannot be")
-def test_topics(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """What is made is listed and described, grows, and is gone when deleted."""
+def test_topic_can_be_created_described_grown_and_deleted(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     name = made(admin, fresh("made"), 3, max_message_bytes="12345")
     (described,) = admin.describe_topics([name])
     assert [part["partition_index"] for part in described["partitions"]] == [0, 1, 2]
@@ -44,7 +43,7 @@ def test_topics(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
         (1, 1, {"cleanup.policy": "burn"}, kafka_errors.InvalidConfigurationError),
     ],
 )
-def test_topics_that_cannot_be(
+def test_invalid_topic_settings_get_their_protocol_errors(
     any_log: Log,
     admin: KafkaAdminClient,
     fresh: Fresh,
@@ -53,13 +52,13 @@ def test_topics_that_cannot_be(
     configs: dict[str, str],
     error: type[Exception],
 ) -> None:
-    """Each is refused with the protocol's own error for it."""
     with pytest.raises(error):
         admin.create_topics([NewTopic(fresh("bad"), partitions, replicas, topic_configs=configs)])
 
 
-def test_names_that_cannot_be(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """A name with other characters, one that exists, one that does not."""
+def test_invalid_duplicate_and_unknown_topic_names_are_rejected(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     with pytest.raises(kafka_errors.InvalidTopicError):
         admin.create_topics([NewTopic("no spaces", 1, 1)])
     name = made(admin, fresh("twice"))
@@ -72,10 +71,9 @@ def test_names_that_cannot_be(any_log: Log, admin: KafkaAdminClient, fresh: Fres
 
 
 @pytest.mark.parametrize("compression", [None, "gzip"])
-def test_records_come_back_as_sent(
+def test_records_round_trip_with_and_without_compression(
     any_log: Log, admin: KafkaAdminClient, fresh: Fresh, compression: str | None
 ) -> None:
-    """Keys, values, nulls, headers, times and offsets, compressed or not."""
     name = made(admin, fresh("records"))
     with producing(any_log, compression_type=compression) as producer:
         sent = [
@@ -97,8 +95,10 @@ def test_records_come_back_as_sent(
 
 
 @shows("kafka-python 3.0", "producer: a message that is too large")
-def test_a_message_that_is_too_large(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """It is refused for good, which ends an idempotent producer of kafka-python; the next one goes on."""
+def test_oversized_message_fails_and_a_new_producer_succeeds(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
+    """The error is fatal for an idempotent kafka-python producer."""
     name = made(admin, fresh("small"), max_message_bytes="1000")
     with producing(any_log) as producer, pytest.raises(kafka_errors.MessageSizeTooLargeError):
         producer.send(name, b"x" * 5000, partition=0).get(20)
@@ -107,8 +107,9 @@ def test_a_message_that_is_too_large(any_log: Log, admin: KafkaAdminClient, fres
 
 
 @shows("kafka-python 3.0", "first and last offset, offsets by time")
-def test_offsets(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """First, last and by time; a search beyond the last finds nothing."""
+def test_offsets_are_found_at_the_start_at_the_end_and_by_time(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     name = made(admin, fresh("offsets"))
     partition = TopicPartition(name, 0)
     with producing(any_log) as producer:
@@ -123,8 +124,7 @@ def test_offsets(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
 
 
 @shows("kafka-python 3.0", "admin: delete records")
-def test_delete_records(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """The start moves and reading begins there; deleting beyond the end is out of range."""
+def test_delete_records_moves_the_start_offset(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     name = made(admin, fresh("deleted"))
     partition = TopicPartition(name, 0)
     with producing(any_log) as producer:
@@ -144,8 +144,9 @@ def test_delete_records(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> 
 
 
 @shows("kafka-python 3.0", "LogAppendTime")
-def test_log_append_time(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """The log's clock counts, in the answer and in the record."""
+def test_log_append_time_is_set_in_the_response_and_the_record(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     name = made(admin, fresh("timed"), message_timestamp_type="LogAppendTime")
     with producing(any_log) as producer:
         answered = producer.send(name, b"x", partition=0, timestamp_ms=1_000).get(20)
@@ -156,8 +157,7 @@ def test_log_append_time(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) ->
 
 
 @shows("kafka-python 3.0", "long poll")
-def test_a_long_poll_ends_when_a_record_comes(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """A reader that waits for up to 20 s is answered as soon as there is something."""
+def test_long_poll_returns_as_soon_as_a_record_arrives(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     name = made(admin, fresh("poll"))
     options = {"fetch_max_wait_ms": 20_000, "fetch_min_bytes": 1, "request_timeout_ms": 40_000}
     with ThreadPoolExecutor(1) as pool, producing(any_log) as producer, consuming(any_log, **options) as consumer:
@@ -172,8 +172,9 @@ def test_a_long_poll_ends_when_a_record_comes(any_log: Log, admin: KafkaAdminCli
 
 
 @shows("kafka-python 3.0", "group of two members, one leaves")
-def test_a_group_shares_and_takes_over(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """Two members have half each; when one leaves the other has all."""
+def test_group_shares_partitions_and_takes_over_when_a_member_leaves(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     name, group = made(admin, fresh("shared"), 4), fresh("group")
     with polled(group_member(any_log, name, group)) as first:
         with polled(group_member(any_log, name, group)) as second:
@@ -189,8 +190,7 @@ def test_a_group_shares_and_takes_over(any_log: Log, admin: KafkaAdminClient, fr
 
 
 @shows("kafka-python 3.0", "commits with metadata")
-def test_commits_are_kept(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """The next member goes on where the group committed; offsets and metadata can be asked for."""
+def test_next_member_resumes_from_the_committed_offsets(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     name, group = made(admin, fresh("commits")), fresh("group")
     partition = TopicPartition(name, 0)
     with producing(any_log) as producer:
@@ -207,7 +207,6 @@ def test_commits_are_kept(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -
     second.close(autocommit=False)
 
 
-def test_a_group_that_never_was(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """It is dead when described, and cannot be deleted."""
+def test_unknown_group_is_dead_and_cannot_be_deleted(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     group = fresh("nobody")
     assert admin.delete_groups([group])[group] == "GroupIdNotFoundError"

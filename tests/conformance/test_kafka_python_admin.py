@@ -1,4 +1,4 @@
-"""kafka-python's admin client on both logs: settings, partitions, the cluster, groups and their offsets."""
+"""Test kafka-python's admin client on both logs: settings, partitions, the cluster, groups and their offsets."""
 
 from __future__ import annotations
 
@@ -18,19 +18,20 @@ Fresh = Callable[[str], str]
 
 
 def topic_settings(name: str, configs: dict[str, Any] | None = None) -> ConfigResource:
-    """A topic as the admin client names it for settings."""
+    """Return the admin client's config resource for a topic."""
     return ConfigResource(ConfigResourceType.TOPIC, name, configs=configs)
 
 
 def settings_of(admin: KafkaAdminClient, name: str) -> dict[str, str]:
-    """The settings that the topic has of its own."""
+    """Return the settings that the topic overrides."""
     found = admin.describe_configs([topic_settings(name)])["topic"][name]
     return {key: each["value"] for key, each in found.items()}
 
 
 @shows("kafka-python 3.0", "admin: settings (set, append, subtract, delete, replace all)")
-def test_settings(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """Each way to change a topic's settings; a wrong value changes nothing and has its error."""
+def test_topic_settings_can_be_altered_and_invalid_values_are_rejected(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     name = made(admin, fresh("settings"), retention_ms="1000")
     changes: list[tuple[dict[str, Any], dict[str, str]]] = [
         ({"cleanup.policy": "compact"}, {"cleanup.policy": "compact", "retention.ms": "1000"}),
@@ -55,8 +56,9 @@ def test_settings(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
 
 
 @shows("kafka-python 3.0", "admin: more partitions, with records before and after")
-def test_partitions_are_added(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """Records stay where they are, new partitions take new ones."""
+def test_added_partitions_accept_records_and_existing_records_stay(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     name = made(admin, fresh("growing"), 2)
     filled(any_log, name, [3, 2])
     admin.create_partitions({name: NewPartitions(4)}, validate_only=True)
@@ -72,8 +74,7 @@ def test_partitions_are_added(any_log: Log, admin: KafkaAdminClient, fresh: Fres
 
 
 @shows("kafka-python 3.0", "admin: describe cluster and node; create topics without making them")
-def test_the_cluster(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """One node, its controller, and its settings."""
+def test_cluster_reports_its_node_controller_and_settings(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     described = admin.describe_cluster()
     (node,) = described["brokers"]
     assert f"{node['host']}:{node['port']}" == any_log.bootstrap
@@ -87,8 +88,7 @@ def test_the_cluster(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> Non
 
 
 @shows("kafka-python 3.0", "admin: group offsets (list, alter, reset, delete), list and delete groups")
-def test_offsets_of_a_group(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """They are set, reset, forgotten, and the group with them."""
+def test_group_offsets_can_be_set_reset_and_deleted(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     name, group = made(admin, fresh("offsets"), 2), fresh("group")
     filled(any_log, name, [5, 5])
     first, second = TopicPartition(name, 0), TopicPartition(name, 1)

@@ -1,4 +1,4 @@
-"""kafka-python's consumer groups on both logs: three members, static ones, cooperative ones, and where they begin."""
+"""Test kafka-python's consumer groups on both logs: rebalances, static and cooperative members, and offset resets."""
 
 from __future__ import annotations
 
@@ -21,8 +21,9 @@ Fresh = Callable[[str], str]
 
 
 @shows("kafka-python 3.0", "group of three members, one leaves")
-def test_three_members(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """Six partitions are two each; when one leaves, three each; every partition has one owner."""
+def test_three_members_share_the_partitions_and_rebalance_when_one_leaves(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     name, group = made(admin, fresh("three"), 6), fresh("group")
     with ExitStack() as two, ExitStack() as third:
         members = [two.enter_context(polled(group_member(any_log, name, group))) for _ in range(2)]
@@ -34,8 +35,9 @@ def test_three_members(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> N
 
 
 @shows("kafka-python 3.0", "cooperative-sticky group")
-def test_cooperative_members(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """A second member takes half, and the first keeps what it has of the other half."""
+def test_cooperative_member_keeps_half_its_partitions_when_another_joins(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     name, group = made(admin, fresh("cooperative"), 4), fresh("group")
     options = {"partition_assignment_strategy": [CooperativeStickyAssignor]}
     with polled(group_member(any_log, name, group, **options)) as first:
@@ -50,8 +52,9 @@ def test_cooperative_members(any_log: Log, admin: KafkaAdminClient, fresh: Fresh
 
 
 @shows("kafka-python 3.0", "static membership: back without a rebalance, a second one fences the first")
-def test_a_static_member_comes_back(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """It has its partitions in the same generation; whoever still uses its name is told."""
+def test_static_member_rejoins_in_the_same_generation_and_fences_its_predecessor(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     name, group = made(admin, fresh("static"), 2), fresh("group")
     first = group_member(any_log, name, group, group_instance_id="one")
     has(first, 2)
@@ -66,8 +69,7 @@ def test_a_static_member_comes_back(any_log: Log, admin: KafkaAdminClient, fresh
 
 
 @shows("kafka-python 3.0", "where to begin: earliest, latest, none; offsets for times")
-def test_where_a_group_begins(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """Without a commit the policy decides; `none` is an error."""
+def test_group_without_a_commit_starts_by_its_reset_policy(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     name = made(admin, fresh("begin"))
     partition = TopicPartition(name, 0)
     with producing(any_log) as producer:

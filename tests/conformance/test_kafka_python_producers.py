@@ -1,4 +1,4 @@
-"""kafka-python's producer on both logs: what acks mean, restarts, odd records, and what is refused."""
+"""Test kafka-python's producer on both logs: acks, restarts, unusual records and transactions."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ Fresh = Callable[[str], str]
 
 @pytest.mark.parametrize("acks", [0, 1, "all"])
 @shows("kafka-python 3.0", "producer: acks 0, 1, all")
-def test_acks(any_log: Log, admin: KafkaAdminClient, fresh: Fresh, acks: Any) -> None:
-    """Records are there with each; only without acks their offsets are not told."""
+def test_records_are_stored_with_every_acks_setting(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh, acks: Any
+) -> None:
     name = made(admin, fresh("acks"))
     with producing(any_log, acks=acks, enable_idempotence=False) as producer:
         offsets = [producer.send(name, b"%d" % number, partition=0).get(20).offset for number in range(5)]
@@ -29,8 +30,7 @@ def test_acks(any_log: Log, admin: KafkaAdminClient, fresh: Fresh, acks: Any) ->
 
 
 @shows("kafka-python 3.0", "producer: idempotent, again after its restart")
-def test_a_producer_restarts(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """Each start has a producer id of its own, and the log takes its first sequence beside the others'."""
+def test_restarted_producer_gets_a_new_id_and_sequence(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
     name = made(admin, fresh("restarts"))
     for start in range(3):
         with producing(any_log, enable_idempotence=True) as producer:
@@ -41,8 +41,9 @@ def test_a_producer_restarts(any_log: Log, admin: KafkaAdminClient, fresh: Fresh
 
 
 @shows("kafka-python 3.0", "producer: null and empty keys and values, headers, times")
-def test_odd_records(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> None:
-    """Nothing and empty stay different, headers keep their order and doubles, any time from 1970 on is kept."""
+def test_nulls_empty_values_headers_and_timestamps_are_preserved(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh
+) -> None:
     name = made(admin, fresh("odd"))
     records: list[tuple[Any, Any, list[tuple[str, bytes]], int]] = [
         (b"k", None, [], 0),
@@ -59,8 +60,9 @@ def test_odd_records(any_log: Log, admin: KafkaAdminClient, fresh: Fresh) -> Non
 
 
 @shows("kafka-python 3.0", "transactions", embedded="TransactionalIdAuthorizationFailedError")
-def test_transactions(any_log: Log, admin: KafkaAdminClient, fresh: Fresh, outcome: str) -> None:
-    """The embedded log refuses them at once and for good; Kafka commits."""
+def test_transactions_commit_on_kafka_and_fail_on_the_embedded_log(
+    any_log: Log, admin: KafkaAdminClient, fresh: Fresh, outcome: str
+) -> None:
     name = made(admin, fresh("transactions"))
     producer = KafkaProducer(bootstrap_servers=any_log.bootstrap, transactional_id=fresh("t"))
     try:

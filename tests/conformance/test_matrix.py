@@ -1,4 +1,4 @@
-"""The table of clients in clients.md is what the tests of this folder show."""
+"""Test that the table in clients.md matches what the conformance tests declare."""
 
 from __future__ import annotations
 
@@ -8,13 +8,12 @@ from pathlib import Path
 from .matrix import YES, rows_of, shown_by_tests, table
 
 
-def test_the_documentation_has_this_table() -> None:
-    """Word for word; write it anew with `python -m tests.conformance.matrix`."""
+def test_clients_md_contains_the_generated_table() -> None:
+    """Regenerate the table with `python -m tests.conformance.matrix`."""
     assert table() in Path(__file__).with_name("clients.md").read_text("utf-8")
 
 
-def test_each_line_was_tried_on_both_logs() -> None:
-    """A test that shows something runs on both, and one whose outcome differs compares it with what it says."""
+def test_every_row_is_tested_on_both_logs() -> None:
     for test in shown_by_tests():
         arguments = inspect.signature(test).parameters
         assert arguments.keys() & {"any_log", "story"}, test

@@ -1,6 +1,6 @@
-"""Clients of older versions on both logs: each tells the same story, and it ends the same.
+"""Run the same scenario with older client versions on both logs, and compare the outcomes.
 
-All clients of one log run at once, each a process of its own: what takes their time is waiting.
+All clients of one log run concurrently in separate processes, because they mostly wait.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from .matrix import shows
 HERE = Path(__file__).parent
 STORY = HERE / "old-clients" / "story.py"
 NOW = "now"
-"""The clients that this environment has, with the codecs that they can use besides."""
+"""Stands for the clients installed in this environment, which support additional codecs."""
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 VERSIONS = {
     ("kafka-python", "2023"): "2.0.2", ("kafka-python", "2025"): "2.2.15", ("kafka-python", NOW): "3.0",
@@ -40,7 +40,7 @@ TIMEOUT_S = 3 * DEADLINE_S
 
 
 def python_story(client: str, listed: str, bootstrap: str, name: str) -> dict[str, object]:
-    """What the client of that list says."""
+    """Run the scenario with a Python client from this requirements list, and return its output."""
     folders = [python_folder("codecs")] + ([] if listed == NOW else [python_folder(listed)])
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, reversed(folders)))}
     done = subprocess.run(
@@ -53,7 +53,7 @@ def python_story(client: str, listed: str, bootstrap: str, name: str) -> dict[st
 
 
 def java_story(version: str, classes: Path, bootstrap: str, name: str) -> str:
-    """What the Java client of that version says."""
+    """Run the scenario with this version of the Java client, and return its output."""
     java = java_command()
     assert java is not None
     path = os.pathsep.join([str(classes), java_class_path(version)])
@@ -67,7 +67,7 @@ def java_story(version: str, classes: Path, bootstrap: str, name: str) -> str:
 
 @pytest.fixture(scope="module")
 def classes(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The Java story, compiled with the oldest client."""
+    """The Java scenario, compiled against the oldest client."""
     requires("old-clients")
     requires("jdk")
     folder = tmp_path_factory.mktemp("classes")
@@ -81,7 +81,7 @@ Stories = dict[tuple[str, str], Future[object]]
 
 @pytest.fixture(scope="module")
 def stories(any_log: Log, classes: Path) -> Iterator[Stories]:
-    """Every client's story, under way."""
+    """The scenarios of all clients, running in the background."""
     begin: list[tuple[tuple[str, str], Callable[[], object]]] = []
     for client, listed in PYTHON:
         name = f"old-{client}-{listed}"
@@ -94,14 +94,14 @@ def stories(any_log: Log, classes: Path) -> Iterator[Stories]:
 
 
 def show_python(test: Callable[..., None]) -> Callable[..., None]:
-    """One line of the matrix for each client and version."""
+    """Declare a row of the matrix for each Python client and version."""
     for (client, _), version in VERSIONS.items():
         test = shows(f"{client} {version}", FEATURE)(test)
     return test
 
 
 def show_java(test: Callable[..., None]) -> Callable[..., None]:
-    """One line of the matrix for each version."""
+    """Declare a row of the matrix for each Java client version."""
     for version in JAVA_VERSIONS:
         test = shows(f"Java {version}", FEATURE)(test)
     return test
@@ -110,8 +110,9 @@ def show_java(test: Callable[..., None]) -> Callable[..., None]:
 @pytest.mark.long
 @pytest.mark.parametrize(("client", "listed"), PYTHON)
 @show_python
-def test_python_clients(any_log: Log, stories: Stories, client: str, listed: str) -> None:
-    """All records of all codecs arrive, and the second member goes on where the first committed."""
+def test_old_python_clients_produce_consume_and_resume_from_commits(
+    any_log: Log, stories: Stories, client: str, listed: str
+) -> None:
     told = stories[client, listed].result(TIMEOUT_S)
     assert isinstance(told, dict)
     assert told.pop("version").startswith(VERSIONS[client, listed])
@@ -127,8 +128,7 @@ def test_python_clients(any_log: Log, stories: Stories, client: str, listed: str
 @pytest.mark.long
 @pytest.mark.parametrize("version", JAVA_VERSIONS)
 @show_java
-def test_java_clients(any_log: Log, stories: Stories, version: str) -> None:
-    """The same with the Java client."""
+def test_old_java_clients_produce_consume_and_resume_from_commits(any_log: Log, stories: Stories, version: str) -> None:
     sent = "".join(f"{codec}: 20\n" for codec in CODECS)
     expected = f"version: {version}\n{sent}first: [20, 10, 0, 0, 0]\nsecond: [0, 10, 20, 20, 20]\n"
     assert stories["Java", version].result(TIMEOUT_S) == expected

@@ -1,4 +1,4 @@
-"""Which requests in which versions: what both logs say, and what they do with a version that they do not have."""
+"""Test which API versions both logs advertise, and how they handle an unsupported version."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from .conftest import Log
 
 API_VERSIONS, METADATA, FETCH, UNSUPPORTED_VERSION = 18, 3, 1, 35
 NO_FIELDS = bytes(4)
-"""A flexible header's tags, the two names of a client, and its tags: all empty."""
-# Produce is said to begin at 0 by both, for librdkafka's sake (KAFKA-18659); neither takes what is below 3.
+"""Four empty fields: the tags of a flexible header, the client's software name and version, and the request's tags."""
+# Both logs advertise Produce from version 0 for librdkafka's sake (KAFKA-18659), but accept it only from version 3.
 SAID_FOR_LIBRDKAFKA = {0: 3}
 
 
 def asked(log: Log, key: int, version: int, body: bytes = b"") -> bytes:
-    """The answer to one request, without its length; empty when the connection is closed instead."""
+    """Send one request and return the response without its length, or b"" if the connection is closed instead."""
     host, port = log.bootstrap.split(":")
     request = struct.pack(">hhih", key, version, 7, 4) + b"test" + body
     with socket.create_connection((host, int(port)), timeout=DEADLINE_S) as connection:
@@ -36,20 +36,20 @@ def asked(log: Log, key: int, version: int, body: bytes = b"") -> bytes:
 
 
 def versions_of(log: Log) -> tuple[int, dict[int, tuple[int, int]]]:
-    """The error code and, for each request, its least and most version."""
+    """Return the error code, and the lowest and highest version of each API."""
     return parsed(asked(log, API_VERSIONS, 0))
 
 
 def parsed(answer: bytes) -> tuple[int, dict[int, tuple[int, int]]]:
-    """An answer to ApiVersions in version 0."""
+    """Parse an ApiVersions response of version 0."""
     correlation_id, code, count = struct.unpack_from(">ihi", answer)
     assert correlation_id == 7
     keys = [struct.unpack_from(">hhh", answer, 10 + 6 * number) for number in range(count)]
     return code, {key: (least, most) for key, least, most in keys}
 
 
-def test_no_client_of_kafka_is_too_old(any_log: Log) -> None:
-    """What Apache Kafka 4 takes at least (clients from 2.1 on, KIP-896) the embedded log takes too, or an older one."""
+def test_embedded_log_accepts_the_oldest_versions_that_kafka_4_accepts(any_log: Log) -> None:
+    """Those are the versions of clients from 2.1 on (KIP-896)."""
     code, versions = versions_of(any_log)
     assert code == 0
     for key, (_, least, most) in SUPPORTED.items():
@@ -59,8 +59,7 @@ def test_no_client_of_kafka_is_too_old(any_log: Log) -> None:
         assert most <= said_most, key
 
 
-def test_the_documentation_has_these_versions(any_log: Log) -> None:
-    """The table of requests in clients.md, with the versions of both."""
+def test_clients_md_lists_the_advertised_versions(any_log: Log) -> None:
     page = Path(__file__).with_name("clients.md").read_text("utf-8")
     _, versions = versions_of(any_log)
     for key, (request, least, most) in SUPPORTED.items():
@@ -73,15 +72,13 @@ def test_the_documentation_has_these_versions(any_log: Log) -> None:
         assert expected in found
 
 
-def test_an_unknown_version_of_the_first_request(any_log: Log) -> None:
-    """ApiVersions in a version of the future is answered in version 0 with UNSUPPORTED_VERSION and what there is."""
+def test_future_api_versions_request_gets_unsupported_version(any_log: Log) -> None:
     code, versions = parsed(asked(any_log, API_VERSIONS, 99, NO_FIELDS))
     assert code == UNSUPPORTED_VERSION
     assert API_VERSIONS in versions
 
 
 @pytest.mark.parametrize(("key", "version"), [(FETCH, 0), (FETCH, 3), (FETCH, 99), (METADATA, 99), (999, 0)])
-def test_an_unknown_version_of_another_request(any_log: Log, key: int, version: int) -> None:
-    """The protocol has no answer to it: the connection is closed, and only that."""
+def test_unsupported_version_of_another_request_closes_the_connection(any_log: Log, key: int, version: int) -> None:
     assert asked(any_log, key, version, bytes(64)) == b""
     assert versions_of(any_log)[0] == 0

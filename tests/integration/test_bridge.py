@@ -193,7 +193,7 @@ def test_what_has_no_place_and_what_is_lost_is_recorded(services: Services) -> N
         assert status["lost_records"] == 1
         texts = [alarm["text"] for alarm in status["alarms"]]
         assert any("no longer has seqs 1 to 4" in text for text in texts), texts
-        assert any("somebody-else" in text and "refused" in text for text in texts), texts
+        assert any("somebody-else" in text and "rejected" in text for text in texts), texts
     with _log(services) as client:
         partition = partition_for(batch_topic("somebody-else"), PARTITIONS)
         records = client.read(LOG_BATCHES, partition, *client.offsets(LOG_BATCHES, partition))

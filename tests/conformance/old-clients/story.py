@@ -1,12 +1,12 @@
-"""One story told by a Python client of any version: topic, records of every codec, a group, its commit, reading back.
+"""Run one scenario with a Python client of any version: create a topic, produce with every codec, consume in a group.
 
     PYTHONPATH=FOLDER python story.py kafka-python|aiokafka|confluent-kafka BOOTSTRAP NAME
 
-Prints one JSON object: `version` of the client; `created`; for each codec how many records were sent;
-`first` and `second`: how many of each codec two members of a group read, one after the other. What fails has its
-error's name as outcome.
+It prints one JSON object with the client's `version`, `created`, and the number of records sent with each codec.
+`first` and `second` are the numbers per codec that two successive members of a group have read. The outcome of a failed
+step is the name of its error.
 
-**Delivery**: producers with acks=all, idempotent where the client can be. **Bounds**: each step ends after 20 s.
+Producers use acks=all, and are idempotent if the client supports that. Each step times out after 20 s.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ ALL = EACH * len(CODECS)
 
 
 def attempt(step: Callable[[], Any]) -> Any:
-    """What the step gives, or the name of its error."""
+    """Return the step's result, or the name of its error."""
     try:
         return step()
     except Exception as error:  # noqa: BLE001 - whatever the client raises is its outcome
@@ -37,12 +37,12 @@ def attempt(step: Callable[[], Any]) -> Any:
 
 
 def values(codec: str) -> list[bytes]:
-    """Records of one codec."""
+    """Return the record values for one codec."""
     return [f"{codec} {number} ".encode() * 5 for number in range(EACH)]
 
 
 def kafka_python(bootstrap: str, name: str) -> dict[str, Any]:
-    """With kafka-python 1.4 to 3."""
+    """Run the scenario with kafka-python 1.4 to 3."""
     from kafka import KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
     from kafka.admin import KafkaAdminClient, NewTopic
     from kafka.errors import RebalanceInProgressError
@@ -67,7 +67,7 @@ def kafka_python(bootstrap: str, name: str) -> dict[str, Any]:
         )
         found: list[Any] = []
         until_s = time.monotonic() + STEP_S
-        # Long polls: 3.0.12 may never finish a join in the middle of which one has ended.
+        # Use long polls, because kafka-python 3.0.12 may never finish a join that a poll's timeout interrupts.
         while len(found) < count and time.monotonic() < until_s:
             for records in consumer.poll(STEP_S * 1000, max_records=count - len(found)).values():
                 found += records
@@ -76,7 +76,7 @@ def kafka_python(bootstrap: str, name: str) -> dict[str, Any]:
             try:
                 consumer.commit({TopicPartition(name, 0): position})
                 break
-            except RebalanceInProgressError:  # the member before may be in the group until its session ends
+            except RebalanceInProgressError:  # the previous member may stay in the group until its session times out
                 if time.monotonic() > until_s + 3 * STEP_S:
                     raise
                 consumer.poll(STEP_S * 1000)
@@ -90,12 +90,12 @@ def kafka_python(bootstrap: str, name: str) -> dict[str, Any]:
 
 
 def told(found: list[bytes]) -> list[int]:
-    """How many of each codec are among the records."""
+    """Count the records of each codec."""
     return [sum(value in values(codec) for value in found) for codec in CODECS]
 
 
 def aiokafka(bootstrap: str, name: str) -> dict[str, Any]:
-    """With aiokafka 0.8 to 0.14."""
+    """Run the scenario with aiokafka 0.8 to 0.14."""
     from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
     from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 
@@ -142,7 +142,7 @@ def aiokafka(bootstrap: str, name: str) -> dict[str, Any]:
 
 
 def confluent_kafka(bootstrap: str, name: str) -> dict[str, Any]:
-    """With confluent-kafka (librdkafka) 1.9 to 2.x."""
+    """Run the scenario with confluent-kafka (librdkafka) 1.9 to 2.x."""
     from confluent_kafka import Consumer, Producer, TopicPartition
     from confluent_kafka.admin import AdminClient, NewTopic
 

@@ -1,4 +1,4 @@
-"""Which device is told what, and when."""
+"""Test which acknowledgements are sent to which device, and when."""
 
 from __future__ import annotations
 
@@ -22,7 +22,6 @@ def _flush(answers: Answers, sent: _Sent) -> int:
 
 
 def test_nothing_is_sent_before_a_hello() -> None:
-    """No nonce known: nothing is sent."""
     answers, sent = Answers(10, 0.5), _Sent()
     answers.tell("a", 1)
     answers.repeat("a", 1, 0.0)
@@ -30,8 +29,7 @@ def test_nothing_is_sent_before_a_hello() -> None:
     assert not sent
 
 
-def test_progress_of_a_flush_is_one_message_with_the_last_nonce() -> None:
-    """Epochs are collected; the nonce is that of the last hello; the value is that of the flush."""
+def test_flush_sends_one_message_per_device_with_the_latest_nonce() -> None:
     answers, sent = Answers(10, 0.5), _Sent()
     answers.hello("a", b"1" * 8)
     for epoch in (1, 2, 1):
@@ -43,8 +41,7 @@ def test_progress_of_a_flush_is_one_message_with_the_last_nonce() -> None:
     assert _flush(answers, sent) == 0
 
 
-def test_repeating_is_limited_per_device() -> None:
-    """A device that sends what cannot be taken is answered once in an interval."""
+def test_repeats_are_rate_limited_per_device() -> None:
     answers, sent = Answers(10, 0.5), _Sent()
     answers.hello("a", b"1" * 8)
     for now_s in (0.0, 0.1, 0.4, 0.5):
@@ -53,8 +50,7 @@ def test_repeating_is_limited_per_device() -> None:
     assert len(sent) == 2
 
 
-def test_what_cannot_be_sent_stays_due() -> None:
-    """When the connection takes no more, the rest comes with the next flush."""
+def test_unsent_acknowledgements_stay_pending_for_the_next_flush() -> None:
     answers, sent = Answers(10, 0.5), _Sent()
     for device in ("a", "b"):
         answers.hello(device, b"1" * 8)
@@ -66,8 +62,7 @@ def test_what_cannot_be_sent_stays_due() -> None:
     assert {device for device, _ in sent} == {"a", "b"}
 
 
-def test_more_epochs_than_a_message_holds_come_in_the_next() -> None:
-    """At most HELLO_EPOCHS_MAX epochs in a message."""
+def test_sessions_beyond_the_message_limit_follow_in_the_next_flush() -> None:
     answers, sent = Answers(10, 0.5), _Sent()
     answers.hello("a", b"1" * 8)
     for epoch in range(limits.HELLO_EPOCHS_MAX + 3):
@@ -77,8 +72,7 @@ def test_more_epochs_than_a_message_holds_come_in_the_next() -> None:
     assert [len(acknowledgements.acknowledgements) for _, acknowledgements in sent] == [limits.HELLO_EPOCHS_MAX, 3]
 
 
-def test_the_device_unheard_longest_is_forgotten() -> None:
-    """The number of nonces is bounded; a forgotten device says hello again."""
+def test_device_with_the_oldest_hello_is_evicted() -> None:
     answers, sent = Answers(2, 0.5), _Sent()
     for device in ("a", "b", "a", "c"):
         answers.hello(device, b"1" * 8)
@@ -88,8 +82,7 @@ def test_the_device_unheard_longest_is_forgotten() -> None:
     assert {device for device, _ in sent} == {"a", "c"}
 
 
-def test_an_epoch_without_a_value_is_left_out() -> None:
-    """None: this bridge knows nothing of it now."""
+def test_session_without_an_acknowledged_seq_is_left_out() -> None:
     answers, sent = Answers(2, 0.5), _Sent()
     answers.hello("a", b"1" * 8)
     answers.tell("a", 1)

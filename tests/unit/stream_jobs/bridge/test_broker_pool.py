@@ -1,4 +1,4 @@
-"""Several brokers behind the face of one connection."""
+"""Test the pool of MQTT broker connections with fake connections."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from stream_jobs.mqtt_client.connection import MqttConnection
 
 
 class Played:
-    """A connection whose socket and messages the test plays."""
+    """A fake MQTT connection whose socket and messages the test controls."""
 
     def __init__(self, url: str, receiver: Callable[[str, bytes], bool]) -> None:
         self.name, self.state, self.connects = url, "connected", 1
@@ -58,7 +58,7 @@ class Played:
 
 
 class Bench:
-    """Three played brokers, and what the receiver got from which."""
+    """A pool of three fake brokers. It records which broker delivered each message."""
 
     def __init__(self) -> None:
         self.got: list[tuple[int, bytes]] = []
@@ -76,12 +76,11 @@ class Bench:
         return self.room > 0
 
     def exchange(self) -> None:
-        """All sockets are readable."""
+        """Run one exchange in which all sockets are readable."""
         self.brokers.exchange(dict.fromkeys((10, 11, 12), select.POLLIN), 5, lambda: self.room > 0)
 
 
-def test_the_receiver_knows_which_broker_a_message_came_from() -> None:
-    """So that a device is answered where it said hello."""
+def test_pool_reports_which_broker_delivered_each_message() -> None:
     bench = Bench()
     for number, played in enumerate(bench.played):
         played.inbox = [bytes([number])]
@@ -89,8 +88,7 @@ def test_the_receiver_knows_which_broker_a_message_came_from() -> None:
     assert sorted(bench.got) == [(0, b"\0"), (1, b"\1"), (2, b"\2")]
 
 
-def test_while_there_is_no_room_no_broker_is_read_and_each_comes_first_in_turn() -> None:
-    """Room for one message at a time: none starves the others."""
+def test_pool_stops_reading_when_full_and_rotates_the_first_broker() -> None:
     bench = Bench()
     for played in bench.played:
         played.inbox = [b"x"] * 100
@@ -106,8 +104,7 @@ def test_while_there_is_no_room_no_broker_is_read_and_each_comes_first_in_turn()
     assert bench.played[0].gave_up == 1
 
 
-def test_an_answer_for_a_broker_that_is_away_is_dropped_and_for_a_full_one_kept() -> None:
-    """The device of the first says hello elsewhere; the other waits for the next flush."""
+def test_publish_drops_for_a_disconnected_broker_and_fails_for_a_full_one() -> None:
     bench = Bench()
     bench.played[1].state = "unreachable"
     bench.played[2].takes = False
@@ -117,8 +114,7 @@ def test_an_answer_for_a_broker_that_is_away_is_dropped_and_for_a_full_one_kept(
     assert bench.brokers.state == "2 of 3 brokers connected"
 
 
-def test_connections_are_kept_alive_while_none_is_made() -> None:
-    """Without a log only those that stand are ticked."""
+def test_tick_without_connect_only_keeps_open_connections_alive() -> None:
     bench = Bench()
     bench.played[1].state = "unreachable"
     bench.brokers.tick(0.0, connect=False)
@@ -127,8 +123,7 @@ def test_connections_are_kept_alive_while_none_is_made() -> None:
     assert [played.filters for played in bench.played] == [["g"]] * 3
 
 
-def test_brokers_are_a_list_as_agents_have_it() -> None:
-    """Weights are the agents'; none twice, at most 64."""
+def test_broker_urls_ignores_weights_and_rejects_duplicates_and_too_many() -> None:
     assert broker_urls("mqtt://a:1;weight=2, mqtt://b") == ["mqtt://a:1", "mqtt://b"]
     for wrong in ("", "mqtt://a,mqtt://a", ",".join(f"mqtt://h{n}" for n in range(65))):
         with pytest.raises(SettingsError, match="name 1 to 64"):
@@ -137,8 +132,8 @@ def test_brokers_are_a_list_as_agents_have_it() -> None:
         broker_urls("mqtt://a;share=2")
 
 
-def test_a_connection_that_is_made_is_heard_without_room() -> None:
-    """Otherwise its CONNACK waits for as long as the log is away."""
+def test_connecting_broker_is_read_even_without_capacity() -> None:
+    """Otherwise its CONNACK would wait for as long as the log is down."""
     bench = Bench()
     first = bench.played[0]
     first.state = "connecting"

@@ -1,4 +1,4 @@
-"""What the bridge decides for one partition."""
+"""Test the bridge's decisions for one partition: what it appends, reads back and acknowledges."""
 
 from __future__ import annotations
 
@@ -51,8 +51,7 @@ def _durable(bridge: PartitionBridge, *seqs: int, append_time_ms: int = NOW_MS) 
         bridge.settle(ticket, bridge.dedup.next_offset, append_time_ms)
 
 
-def test_batches_are_taken_in_order_ahead_of_their_confirmation() -> None:
-    """What continues the predicted position is taken; the acknowledged seq rises only when the log has it."""
+def test_consecutive_batches_are_accepted_but_acknowledged_only_when_durable() -> None:
     bridge = _bridge()
     tickets = [_take(bridge, _batch(seq)) for seq in (1, 2, 3)]
     assert bridge.acknowledged(DEVICE, EPOCH) == 0
@@ -61,8 +60,7 @@ def test_batches_are_taken_in_order_ahead_of_their_confirmation() -> None:
     assert bridge.progressed == {(DEVICE, EPOCH)}
 
 
-def test_what_is_under_way_or_durable_is_a_duplicate() -> None:
-    """At or below the predicted position nothing is appended again."""
+def test_batch_in_flight_or_durable_is_a_duplicate() -> None:
     bridge = _bridge()
     ticket = _take(bridge, _batch(1))
     assert bridge.receive(_batch(1)) is Refused.DUPLICATE
@@ -70,13 +68,11 @@ def test_what_is_under_way_or_durable_is_a_duplicate() -> None:
     assert bridge.receive(_batch(1)) is Refused.DUPLICATE
 
 
-def test_a_gap_is_refused() -> None:
-    """Above predicted + 1 nothing is appended."""
+def test_batch_after_a_gap_is_rejected() -> None:
     assert _bridge().receive(_batch(2)) is Refused.GAP
 
 
-def test_a_skip_record_that_covers_the_next_seq_is_taken() -> None:
-    """A skip may begin below the position, as long as it covers the seq that comes next."""
+def test_gap_record_covering_the_next_seq_is_accepted() -> None:
     bridge = _bridge()
     _durable(bridge, 1, 2)
     skip = message_header(encode_skip(device=DEVICE, epoch=EPOCH, seq_first=2, seq_last=5, reason=Reason.DROPPED))
@@ -85,8 +81,7 @@ def test_a_skip_record_that_covers_the_next_seq_is_taken() -> None:
     assert bridge.acknowledged(DEVICE, EPOCH) == 5
 
 
-def test_a_failed_append_sets_the_position_back() -> None:
-    """After a failure the device has to start again from what is durable; later seqs are gaps until then."""
+def test_failed_append_resets_the_in_flight_position() -> None:
     bridge = _bridge()
     _durable(bridge, 1)
     second, third = _take(bridge, _batch(2)), _take(bridge, _batch(3))
@@ -99,35 +94,30 @@ def test_a_failed_append_sets_the_position_back() -> None:
     assert bridge.acknowledged(DEVICE, EPOCH) == 2
 
 
-def test_a_record_the_fold_does_not_count_sets_the_position_back() -> None:
-    """An append that landed behind a lost one is a gap in the log: the prediction goes back to the dedup state."""
+def test_append_behind_a_lost_one_resets_the_in_flight_position() -> None:
     bridge = _bridge()
-    _take(bridge, _batch(1))  # never lands, and nobody has said so yet
+    _take(bridge, _batch(1))  # never reaches the log, and its failure is not reported yet
     second = _take(bridge, _batch(2))
     bridge.settle(second, 0, NOW_MS)
     assert bridge.acknowledged(DEVICE, EPOCH) == 0
     assert isinstance(bridge.receive(_batch(1)), Ticket)
 
 
-def test_contiguous_answers_need_no_reading() -> None:
-    """Offset = next offset: deduplicated from what is known."""
+def test_result_at_the_next_offset_needs_no_read_back() -> None:
     bridge = _bridge()
     assert bridge.read_to(0, NOW_MS) is None
 
 
-def test_a_gap_in_offsets_is_read_first() -> None:
-    """Records of others up to and including the answer's offset."""
+def test_result_beyond_the_next_offset_needs_a_read_back() -> None:
     assert _bridge().read_to(4, NOW_MS) == 5
 
 
-def test_an_answer_without_offset_or_stamp_is_read_back() -> None:
-    """Without an offset the log is read to its end, without an append time up to the record itself."""
+def test_result_without_offset_or_append_time_needs_a_read_back() -> None:
     assert _bridge().read_to(-1, -1) == END
     assert _bridge().read_to(0, -1) == 1
 
 
-def test_an_answer_below_the_expected_offset_is_suspicious() -> None:
-    """Unless it was covered by reading back, it means that somebody else is there: read to the end."""
+def test_result_below_the_next_offset_reads_to_the_end_unless_already_read() -> None:
     bridge = _bridge()
     _durable(bridge, 1, 2)
     assert bridge.read_to(1, NOW_MS) == END
@@ -135,8 +125,7 @@ def test_an_answer_below_the_expected_offset_is_suspicious() -> None:
     assert bridge.read_to(2, NOW_MS) is None
 
 
-def test_records_read_back_are_folded_and_settle_what_they_cover() -> None:
-    """Another bridge's batches and the own one between them count in the order of the log."""
+def test_records_read_back_are_applied_in_log_order() -> None:
     bridge = _bridge()
     own = _take(bridge, _batch(1))
     for offset, seq in enumerate((1, 1, 2)):
@@ -146,8 +135,7 @@ def test_records_read_back_are_folded_and_settle_what_they_cover() -> None:
     assert isinstance(bridge.receive(_batch(3)), Ticket)
 
 
-def test_another_bridge_that_went_on_is_followed() -> None:
-    """With an own append still under way, a device that follows the other bridge is not refused."""
+def test_progress_through_another_bridge_is_not_a_gap() -> None:
     bridge = _bridge()
     _take(bridge, _batch(1))
     for offset, seq in enumerate((1, 2, 3)):
@@ -155,8 +143,7 @@ def test_another_bridge_that_went_on_is_followed() -> None:
     assert isinstance(bridge.receive(_batch(4)), Ticket)
 
 
-def test_after_out_nothing_is_taken() -> None:
-    """Schedule "checkpoint without OUT": a dedup state that has OUT accepts and answers nothing for the shard."""
+def test_messages_are_fenced_after_the_out_marker() -> None:
     bridge = _bridge()
     _durable(bridge, 1)
     bridge.apply_read(1, NOW_MS, message_header(encode_marker(Kind.OUT, shard=shard_of(DEVICE), table_number=2)))
@@ -164,16 +151,14 @@ def test_after_out_nothing_is_taken() -> None:
     assert again.receive(_batch(2)) is Refused.FENCED
 
 
-def test_a_hello_is_answered_when_the_next_seq_is_held() -> None:
-    """First held = acknowledged + 1, or below: nothing is missing."""
+def test_hello_is_answered_at_once_if_no_seq_is_missing() -> None:
     bridge = _bridge()
     _durable(bridge, 1, 2)
     for first in (1, 2, 3):
         assert bridge.hello(DEVICE, HeldEpoch(EPOCH, first, True), at_end=False) is Held.ANSWER
 
 
-def test_missing_seqs_are_lost_only_after_reading_to_the_end() -> None:
-    """First read what others appended; then a gap record `lost` for what nobody has, and the position follows."""
+def test_missing_seqs_are_declared_lost_only_after_reading_to_the_end() -> None:
     bridge = _bridge()
     _durable(bridge, 1)
     held = HeldEpoch(EPOCH, 5, True)
@@ -186,14 +171,12 @@ def test_missing_seqs_are_lost_only_after_reading_to_the_end() -> None:
     assert bridge.hello(DEVICE, held, at_end=True) is Held.WAIT, "the record is under way: do not write it twice"
 
 
-def test_a_peer_never_causes_lost() -> None:
-    """Only the epoch's maker may."""
+def test_only_the_creator_of_a_session_can_cause_a_lost_record() -> None:
     bridge = _bridge()
     assert bridge.hello(DEVICE, HeldEpoch(EPOCH, 5, False), at_end=True) is Held.ANSWER
 
 
-def test_a_close_is_appended_once_everything_before_it_is() -> None:
-    """It names the last seq; with that under way or durable it is taken, once."""
+def test_close_is_appended_once_and_only_after_its_last_seq() -> None:
     bridge = _bridge()
     assert bridge.receive(_close(1)) is Refused.GAP
     _durable(bridge, 1)
@@ -204,16 +187,16 @@ def test_a_close_is_appended_once_everything_before_it_is() -> None:
     assert isinstance(bridge.receive(_batch(2)), Ticket), "schedule `clone closes`: the original goes on"
 
 
-def test_a_close_that_the_log_did_not_take_is_appended_again() -> None:
-    """Else the epoch would stay open for ever."""
+def test_close_is_appended_again_after_a_failed_append() -> None:
+    """Otherwise the session would stay open forever."""
     bridge = _bridge()
     _durable(bridge, 1)
     bridge.fail(_take(bridge, _close(1)))
     assert isinstance(bridge.receive(_close(1)), Ticket)
 
 
-def test_the_close_of_an_original_whose_copy_closed_before_is_appended() -> None:
-    """Without it the epoch, which had gone on after the first, would be kept for ever."""
+def test_close_of_the_original_spool_is_appended_after_that_of_a_copy() -> None:
+    """Otherwise the session, which continued after the first close, would be retained forever."""
     bridge = _bridge()
     _durable(bridge, 1)
     bridge.settle(_take(bridge, _close(1)), 1, NOW_MS)
@@ -223,7 +206,7 @@ def test_the_close_of_an_original_whose_copy_closed_before_is_appended() -> None
 
 
 def _forgotten() -> tuple[PartitionBridge, int]:
-    """A bridge whose dedup state has forgotten EPOCH, and the append time of what comes now."""
+    """Return a partition state in which EPOCH has expired, and the append time for the next record."""
     bridge = _bridge()
     closed_ms = epoch_created_s(EPOCH) * 1000 + 1000
     _durable(bridge, 1, append_time_ms=closed_ms)
@@ -235,8 +218,7 @@ def _forgotten() -> tuple[PartitionBridge, int]:
     return bridge, later_ms
 
 
-def test_a_forgotten_epoch_can_be_drained() -> None:
-    """Schedule "thirty days later": appended in order from the hello's first seq, answered when in the log."""
+def test_expired_session_can_be_drained() -> None:
     bridge, later_ms = _forgotten()
     bridge.progressed.clear()
     assert bridge.receive(_batch(4)) is Refused.GAP
@@ -251,8 +233,7 @@ def test_a_forgotten_epoch_can_be_drained() -> None:
     assert bridge.dedup.acknowledged(DEVICE, EPOCH) == 0, "the fold keeps nothing of it"
 
 
-def test_an_epoch_that_is_forgotten_by_its_own_next_batch_can_be_drained() -> None:
-    """The dedup state forgets before a device's record: the batch that triggers it is expired, and still answered."""
+def test_session_that_expires_with_its_own_next_batch_can_be_drained() -> None:
     bridge = _bridge()
     closed_ms = epoch_created_s(EPOCH) * 1000 + 1000
     _durable(bridge, 1, append_time_ms=closed_ms)
@@ -263,8 +244,7 @@ def test_an_epoch_that_is_forgotten_by_its_own_next_batch_can_be_drained() -> No
     assert bridge.acknowledged(DEVICE, EPOCH) == 2
 
 
-def test_tickets_of_an_earlier_state_are_harmless() -> None:
-    """After loading the state again, answers of appends from before settle without a trace in the prediction."""
+def test_tickets_from_before_a_restore_are_harmless() -> None:
     old = _bridge()
     ticket = _take(old, _batch(1))
     new = PartitionBridge(PartitionDedup.from_bytes(old.dedup.to_bytes()))
@@ -273,8 +253,7 @@ def test_tickets_of_an_earlier_state_are_harmless() -> None:
     assert new.acknowledged(DEVICE, EPOCH) == 1
 
 
-def test_an_expired_message_that_comes_again_sets_nothing_back() -> None:
-    """Another bridge appends 4 once more, behind 5."""
+def test_duplicate_batch_of_an_expired_session_does_not_lower_its_seq() -> None:
     bridge, later_ms = _forgotten()
     bridge.hello(DEVICE, HeldEpoch(EPOCH, 4, True), at_end=False)
     for seq in (4, 5):

@@ -1,4 +1,4 @@
-"""The bridge as a whole on a model of the log: named schedules."""
+"""Test the whole bridge against a model of the message log, in hand-written schedules of events."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.kit.worker_world import readings_message
 
 @pytest.fixture
 def world() -> Iterator[World]:
-    """One bridge, one device, fair weather; the bridge has taken up its partition."""
+    """One bridge that has restored its partition, one device, and no faults."""
     found = World(1, bridges=1, devices=1)
     found.turn(0)
     found.turn(0)
@@ -46,7 +46,7 @@ def _bridge(world: World) -> BridgeService:
 
 
 def _land(world: World) -> None:
-    """Every append under way is answered, and the bridge has a turn."""
+    """Complete every append in flight, and run one iteration of the bridge."""
     producer = world.producers[0]
     assert producer is not None
     while producer.waiting:
@@ -56,7 +56,7 @@ def _land(world: World) -> None:
 
 
 def _landed(world: World, accepted: int) -> None:
-    """A device has accepted so many batches, and the log has the first three."""
+    """Give a device this many batches, and get the first three into the log."""
     device = world.devices[0]
     device.accepted = accepted
     _hello(world, device)
@@ -82,8 +82,7 @@ def _send(world: World, *seqs: int) -> None:
         _bridge(world).receive(batch_topic(device.name), device.message(seq))
 
 
-def test_batches_reach_the_log_and_their_device_is_told(world: World) -> None:
-    """Hello, batches in order, appends, acknowledged seq."""
+def test_batches_are_appended_and_acknowledged_to_their_device(world: World) -> None:
     device = world.devices[0]
     device.accepted = 3
     _hello(world, device)
@@ -97,8 +96,8 @@ def test_batches_reach_the_log_and_their_device_is_told(world: World) -> None:
     assert [record.key for record in world.log.history] == [device.name.encode()] * 3
 
 
-def test_a_device_without_rows_is_answered_too(world: World) -> None:
-    """Its hello names no epoch. Unanswered it tries other brokers, and lets its first row wait."""
+def test_hello_without_sessions_is_answered(world: World) -> None:
+    """Without a reply, the device would try other brokers and delay its first row."""
     uplink = Uplink(UplinkSettings(), random.Random(1), lambda: b"12345678")
     _bridge(world).receive(hello_topic(world.devices[0].name), encode(uplink.connected(0.0)))
     world.turn(0)
@@ -111,8 +110,8 @@ def test_a_device_without_rows_is_answered_too(world: World) -> None:
     assert len(world.to_devices) == 1
 
 
-def test_schedule_gap_already_deleted(world: World) -> None:
-    """A bridge that slept over OUT, its checkpoint and the deletion publishes nothing and loads its state again."""
+def test_paused_bridge_restores_its_state_when_unread_records_were_deleted(world: World) -> None:
+    """The bridge missed an OUT marker, its checkpoint and the deletion, so it must not acknowledge anything."""
     device = world.devices[0]
     device.accepted = 1
     _hello(world, device)
@@ -136,7 +135,7 @@ def test_schedule_gap_already_deleted(world: World) -> None:
 
 
 def _set_back(world: World, offset: int) -> None:
-    """The log loses its records from `offset` on, and nobody loses a connection."""
+    """Truncate the log at `offset` without breaking any connection."""
     world.check_now()
     del world.log.records[LOG_BATCHES][offset:]
     del world.log.history[offset:]
@@ -144,7 +143,7 @@ def _set_back(world: World, offset: int) -> None:
 
 
 def _deduplicated_right(world: World) -> None:
-    """The bridge has the log's dedup state, and the device everything in it."""
+    """Assert that the bridge's deduplication state matches the log and includes all of the device's batches."""
     world.settle()
     part = _bridge(world)._bridge_log.bridge(0)
     assert part is not None
@@ -152,9 +151,8 @@ def _deduplicated_right(world: World) -> None:
     world.check_end()
 
 
-def test_a_log_set_back_under_a_running_bridge_is_seen_by_an_answer(world: World) -> None:
-    """An append is answered with an offset that was deduplicated already, while others made the log longer than it
-    was."""
+def test_truncation_is_detected_from_an_append_result_at_an_old_offset(world: World) -> None:
+    """Other writers have meanwhile made the log longer than it was."""
     device = world.devices[0]
     device.accepted = 4
     _hello(world, device)
@@ -181,8 +179,8 @@ def test_a_log_set_back_under_a_running_bridge_is_seen_by_an_answer(world: World
     assert device.trimmed == 4
 
 
-def test_what_a_closed_epoch_has_lost_with_the_log_is_told(world: World) -> None:
-    """The device was restarted meanwhile: it has trimmed everything, closes the epoch, and never names it again."""
+def test_batches_of_a_closed_session_lost_by_truncation_are_recorded_as_lost(world: World) -> None:
+    """The device has restarted and deleted the batches. It closes the session and never lists it in a hello."""
     device = world.devices[0]
     device.accepted = 3
     _hello(world, device)
@@ -205,9 +203,8 @@ def test_what_a_closed_epoch_has_lost_with_the_log_is_told(world: World) -> None
     assert part.acknowledged(device.name, device.epoch) == 3
 
 
-def test_an_answer_over_a_new_connection_is_not_folded_unread(world: World) -> None:
-    """The log was truncated and others made it as long as it was, so that ours is at the very offset that comes
-    next."""
+def test_result_on_a_new_connection_is_verified_by_reading_back(world: World) -> None:
+    """The log was truncated and has regrown to its old length, so the append gets exactly the expected offset."""
     device = world.devices[0]
     device.accepted = 4
     _hello(world, device)
@@ -228,8 +225,8 @@ def test_an_answer_over_a_new_connection_is_not_folded_unread(world: World) -> N
     _deduplicated_right(world)
 
 
-def test_answers_of_an_old_connection_are_not_folded_over_a_new_one(world: World) -> None:
-    """They were on their way when the log was truncated; the bridge has connected and looked before it takes them."""
+def test_results_from_an_old_connection_are_not_applied_after_reconnecting(world: World) -> None:
+    """They were in transit when the log was truncated, and are processed only after the bridge has reconnected."""
     device = world.devices[0]
     device.accepted = 4
     _hello(world, device)
@@ -255,8 +252,8 @@ def test_answers_of_an_old_connection_are_not_folded_over_a_new_one(world: World
     _deduplicated_right(world)
 
 
-def test_an_idle_bridge_looks_when_the_log_was_started_again(world: World) -> None:
-    """It has nothing to append that would tell; devices may ask it all the same."""
+def test_idle_bridge_checks_for_truncation_after_the_log_restarts(world: World) -> None:
+    """No append result would reveal the truncation, but devices may still ask for their acknowledged seq."""
     _landed(world, accepted=3)
     _bridge(world)._bridge_log.checkpoint(world.clock.monotonic_s(), all_changed=True)
     _land(world)
@@ -273,9 +270,7 @@ def test_an_idle_bridge_looks_when_the_log_was_started_again(world: World) -> No
     _deduplicated_right(world)
 
 
-def test_a_log_set_back_is_seen_when_the_bridge_connects_again(world: World) -> None:
-    """The log has grown to exactly what was deduplicated, and no append has told; nothing is deduplicated on top of
-    it."""
+def test_truncation_is_detected_on_reconnect_although_the_length_is_unchanged(world: World) -> None:
     _landed(world, accepted=4)
     _deliver(world)
     world.clock.advance(0.01)
@@ -288,8 +283,7 @@ def test_a_log_set_back_is_seen_when_the_bridge_connects_again(world: World) -> 
     _deduplicated_right(world)
 
 
-def test_a_fold_of_a_log_that_was_set_back_is_not_checkpointed(world: World) -> None:
-    """The record before is asked for first."""
+def test_state_of_a_truncated_log_is_not_checkpointed(world: World) -> None:
     _landed(world, accepted=3)
     before = world.log.end(LOG_CHECKPOINTS)
     world.clock.advance(0.01)
@@ -301,10 +295,9 @@ def test_a_fold_of_a_log_that_was_set_back_is_not_checkpointed(world: World) -> 
     _deduplicated_right(world)
 
 
-def test_a_fold_too_large_for_a_checkpoint_stops_no_bridge_on_a_log_set_back(
+def test_oversized_checkpoint_after_truncation_alerts_without_stopping_the_bridge(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The checkpoint that belongs in the place of those of the other history cannot be written: an alarm says so."""
     _landed(world, accepted=3)
     _bridge(world)._bridge_log.checkpoint(world.clock.monotonic_s(), all_changed=True)
     _land(world)
@@ -312,7 +305,7 @@ def test_a_fold_too_large_for_a_checkpoint_stops_no_bridge_on_a_log_set_back(
     _set_back(world, 2)
     monkeypatch.setattr("edgewater.limits.CHECKPOINT_BYTES_MAX", 10)
     world.kill(0)
-    for _ in range(2):  # each start finds the other history's checkpoint, and passes it over
+    for _ in range(2):  # each start finds the stale checkpoint and skips it
         world.turn(0)
         world.turn(0)
         assert _bridge(world).ready
@@ -321,8 +314,7 @@ def test_a_fold_too_large_for_a_checkpoint_stops_no_bridge_on_a_log_set_back(
     _deduplicated_right(world)
 
 
-def test_a_late_checkpoint_of_another_history_removes_none(world: World) -> None:
-    """A producer that was under way when the log was truncated writes it; the log has grown beyond its offset."""
+def test_late_checkpoint_from_before_a_truncation_deletes_no_other(world: World) -> None:
     device = world.devices[0]
     device.accepted = 3
     _hello(world, device)
@@ -346,8 +338,7 @@ def test_a_late_checkpoint_of_another_history_removes_none(world: World) -> None
     _deduplicated_right(world)
 
 
-def test_an_older_checkpoint_does_not_remove_a_newer_one(world: World) -> None:
-    """A late bridge deletes only below the highest checkpoint, which is not its own."""
+def test_older_checkpoint_does_not_delete_a_newer_one(world: World) -> None:
     device = world.devices[0]
     device.accepted = 9
     _hello(world, device)
@@ -368,8 +359,7 @@ def test_an_older_checkpoint_does_not_remove_a_newer_one(world: World) -> None:
     assert kept == [5, 2]
 
 
-def test_a_restart_goes_on_from_the_checkpoint(world: World) -> None:
-    """kill -9 with appends under way: the next one deduplicates what is in the log and answers it."""
+def test_killed_bridge_resumes_from_its_checkpoint(world: World) -> None:
     device = world.devices[0]
     device.accepted = 8
     _hello(world, device)
@@ -389,8 +379,7 @@ def test_a_restart_goes_on_from_the_checkpoint(world: World) -> None:
     assert _bridge(world)._tally.read_back == 0
 
 
-def test_payloads_without_a_place_become_dead_letters(world: World) -> None:
-    """Unreadable headers, another device's batch, markers from a device, and topics that are none."""
+def test_undecodable_or_misaddressed_payloads_become_dead_letters(world: World) -> None:
     device = world.devices[0]
     bad = [
         (batch_topic(device.name), b"nonsense"),
@@ -410,9 +399,7 @@ def test_payloads_without_a_place_become_dead_letters(world: World) -> None:
     world.check_now()
 
 
-def test_dead_letters_are_folded_without_reading_them_back(world: World) -> None:
-    """Thousands between batches: each answer takes the dedup state one further, so that no batch waits for a
-    read-back."""
+def test_own_dead_letters_are_applied_without_reading_back(world: World) -> None:
     device = world.devices[0]
     device.accepted = 20
     _hello(world, device)
@@ -431,8 +418,7 @@ def test_dead_letters_are_folded_without_reading_them_back(world: World) -> None
     world.check_now()
 
 
-def test_dead_letters_among_records_of_another_bridge_are_read_with_them(world: World) -> None:
-    """Nobody waits for a dead letter behind a hole; the next batch reads the hole once, and both are deduplicated."""
+def test_dead_letters_between_other_writers_records_are_read_with_the_next_batch(world: World) -> None:
     device = world.devices[0]
     device.accepted = 2
     _hello(world, device)
@@ -451,8 +437,7 @@ def test_dead_letters_among_records_of_another_bridge_are_read_with_them(world: 
     world.check_now()
 
 
-def test_a_flood_of_nonsense_is_counted_and_bounded(world: World) -> None:
-    """At most RATE_MAX a second reach the log; the rest is counted, with one alarm a minute for each sender."""
+def test_dead_letter_flood_is_rate_limited_and_counted(world: World) -> None:
     bridge = _bridge(world)
     bridge._window._records_max = 10 * RATE_MAX
     topics = [batch_topic(f"device-{number}") for number in range(2 * RATE_MAX // KEPT_AT_ONCE)]
@@ -464,8 +449,7 @@ def test_a_flood_of_nonsense_is_counted_and_bounded(world: World) -> None:
     assert bridge._tally.alarm_count == len(topics) // 2
 
 
-def test_one_sender_of_nonsense_leaves_room_for_the_others(world: World) -> None:
-    """KEPT_AT_ONCE of its payloads are kept, then one a second; another's are kept as before."""
+def test_one_senders_dead_letters_do_not_use_up_the_quota_of_others(world: World) -> None:
     bridge = _bridge(world)
     loud, other = batch_topic(world.devices[0].name), batch_topic("other")
     for _ in range(500):
@@ -480,8 +464,7 @@ def test_one_sender_of_nonsense_leaves_room_for_the_others(world: World) -> None
     assert loud in bridge._tally.alarms[0][1]
 
 
-def test_a_device_speaks_for_itself_alone(world: World) -> None:
-    """Rows that say that they are other devices' are put aside, though the header names the sender."""
+def test_batch_with_rows_of_several_devices_becomes_a_dead_letter(world: World) -> None:
     bridge, device = _bridge(world), world.devices[0]
     message = readings_message(device.name, 1, shared=True)
     bridge.receive(batch_topic(device.name), message)
@@ -490,9 +473,8 @@ def test_a_device_speaks_for_itself_alone(world: World) -> None:
     assert "rows of several devices" in letter.reason
 
 
-def test_a_device_with_anothers_name_in_its_header_is_refused_and_reported(world: World) -> None:
-    """A stranger sends the device's own next batches under its topic, a thousand times: the device's acknowledged seq
-    stays, its batches count when it sends them itself, and one alarm and the first dead letters name both."""
+def test_batch_naming_another_device_is_rejected_and_reported(world: World) -> None:
+    """A stranger sends the device's next batches first. They must still count when the device sends them."""
     bridge, device = _bridge(world), world.devices[0]
     device.accepted = 3
     _hello(world, device)
@@ -516,8 +498,7 @@ def test_a_device_with_anothers_name_in_its_header_is_refused_and_reported(world
     world.check_now()
 
 
-def test_a_full_window_stops_reading_and_then_refuses(world: World) -> None:
-    """In-flight bytes are bounded: first the receiver says so, a quarter above it drops."""
+def test_full_window_first_stops_reading_and_then_drops_messages(world: World) -> None:
     bridge = _bridge(world)
     bridge._window._records_max = 16
     device = world.devices[0]
@@ -528,8 +509,7 @@ def test_a_full_window_stops_reading_and_then_refuses(world: World) -> None:
     assert bridge._tally.refused == 9
 
 
-def test_gaps_are_answered_at_a_limited_rate(world: World) -> None:
-    """The device is told the acknowledged seq, so that it goes back, but not for each message."""
+def test_acknowledgements_for_gaps_are_rate_limited(world: World) -> None:
     device = world.devices[0]
     device.accepted = 9
     _hello(world, device)
@@ -540,8 +520,7 @@ def test_gaps_are_answered_at_a_limited_rate(world: World) -> None:
     assert decode_acknowledgement(world.to_devices[0][1]).acknowledgements == ((device.epoch, 0),)
 
 
-def test_a_topic_made_anew_while_running_is_noticed(world: World) -> None:
-    """With the next checkpoint: alarm, and the partition is taken up from what there is."""
+def test_recreated_topic_is_detected_at_the_next_checkpoint(world: World) -> None:
     _landed(world, accepted=6)
     world.log.topic_id = "topic-2"
     world.log.records[LOG_BATCHES] = []
@@ -557,8 +536,7 @@ def test_a_topic_made_anew_while_running_is_noticed(world: World) -> None:
     assert part.dedup.next_offset == 0
 
 
-def test_lost_seqs_are_recorded_and_reported(world: World) -> None:
-    """A device that no longer has what the log lacks: one gap record, an alarm, and it goes on."""
+def test_seqs_missing_from_device_and_log_are_recorded_as_lost(world: World) -> None:
     device = world.devices[0]
     device.accepted = 5
     device.lose(2)
@@ -572,27 +550,23 @@ def test_lost_seqs_are_recorded_and_reported(world: World) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "x", "0-256", "5-", "-1"])
-def test_shards_that_are_none_are_refused(text: str) -> None:
-    """The message shows what was written and what to write."""
+def test_parse_shards_rejects_invalid_text(text: str) -> None:
     with pytest.raises(SettingsError, match="shards"):
         parse_shards(text)
 
 
-def test_shards_are_numbers_and_ranges() -> None:
-    """As in 0-2,7."""
+def test_parse_shards_accepts_numbers_and_ranges() -> None:
     assert parse_shards("0-2, 7") == {0, 1, 2, 7}
 
 
-def test_a_long_payload_is_cut_in_its_dead_letter() -> None:
-    """The beginning is kept, and how long it was."""
+def test_dead_letter_truncates_a_long_payload_and_keeps_its_length() -> None:
     found = decode_dead_letter(encode_dead_letter(b"x" * 600_000, topic="t", reason="r", time_us=1))
     assert (len(found.payload), found.payload_bytes) == (512 * 1024, 600_000)
     with pytest.raises(DecodeError):
         decode_dead_letter(b"\x01")
 
 
-def test_the_window_counts_what_is_under_way() -> None:
-    """Bytes and records go up when an append starts and down when its answer is taken."""
+def test_window_counts_appends_until_their_results_are_taken() -> None:
     window = Window(100, 10)
     done: list[Any] = [window.started(LOG_BATCHES, 0, None, 60) for _ in range(2)]
     assert (window.bytes, window.room, window.overfull) == (120, False, False)
@@ -604,16 +578,15 @@ def test_the_window_counts_what_is_under_way() -> None:
     window.close()
 
 
-def test_a_message_over_the_logs_limit_is_not_appended(world: World) -> None:
-    """Also the cut beginning of one over PACKET_BYTES_MAX, whose header is whole."""
+def test_message_over_the_record_size_limit_is_not_appended(world: World) -> None:
+    """This includes a truncated oversized packet, whose header is intact."""
     bridge, device = _bridge(world), world.devices[0]
     message = device.message(1)
     bridge.receive(batch_topic(device.name), message + bytes(LOG_RECORD_BYTES_MAX + 1 - len(message)))
     assert bridge._tally.appended == 0
 
 
-def test_a_marker_whose_answer_is_forgotten_is_written_again(world: World) -> None:
-    """The log was truncated between the answer and its turn."""
+def test_marker_is_appended_again_if_truncation_discards_its_result(world: World) -> None:
     side = _bridge(world)._bridge_log
     part = side._partitions[0]
     side._moves._under_way.add(3)

@@ -1,4 +1,4 @@
-"""Which shards each bridge serves: the ring over what members say, and how a share travels."""
+"""Test how shards are assigned to bridges, and the hello requests that follow an assignment."""
 
 from __future__ import annotations
 
@@ -16,12 +16,11 @@ ALL = frozenset(range(limits.SHARDS))
 
 
 def decided(**weights: bytes) -> dict[str, frozenset[int]]:
-    """Who gets which shards."""
+    """Return the shards that each member is assigned."""
     return {name: decode_share(share) for name, share in shares(weights).items()}
 
 
-def test_a_share_travels_in_64_bytes() -> None:
-    """Any set of shards comes back."""
+def test_assignment_round_trips_through_64_bytes() -> None:
     for share in (frozenset(), ALL, frozenset({0, 7, 8, 255})):
         assert len(encode_share(share)) == 64
         assert decode_share(encode_share(share)) == share
@@ -29,16 +28,14 @@ def test_a_share_travels_in_64_bytes() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 10, 40])
-def test_every_shard_has_one_bridge(count: int) -> None:
-    """Whatever the members say, together they have every shard once."""
+def test_every_shard_is_assigned_to_exactly_one_bridge(count: int) -> None:
     found = decided(**{f"bridge-{n}": b"1" for n in range(count)})
     assert sum(len(share) for share in found.values()) == limits.SHARDS
     assert frozenset().union(*found.values()) == ALL
 
 
 @pytest.mark.parametrize("count", range(2, 9))
-def test_a_bridge_that_joins_takes_about_one_in_n_from_the_others(count: int) -> None:
-    """Nothing moves between those that were there."""
+def test_joining_bridge_takes_about_one_nth_and_nothing_else_moves(count: int) -> None:
     before = decided(**{f"bridge-{n}": b"1" for n in range(count - 1)})
     after = decided(**{f"bridge-{n}": b"1" for n in range(count)})
     taken = after[f"bridge-{count - 1}"]
@@ -47,8 +44,7 @@ def test_a_bridge_that_joins_takes_about_one_in_n_from_the_others(count: int) ->
         assert after[name] == share - taken
 
 
-def test_weights() -> None:
-    """Shares follow weights; weight 0 has none, and where nobody has any all are equal."""
+def test_shares_follow_weights_and_are_equal_if_all_are_zero() -> None:
     found = decided(heavy=b"3", one=b"1", two=b"1", none=b"0")
     assert 0.48 < len(found["heavy"]) / limits.SHARDS < 0.72
     assert found["none"] == frozenset()
@@ -57,13 +53,12 @@ def test_weights() -> None:
 
 
 @pytest.mark.parametrize("said", [b"", b"many", b"-1", b"nan", b"1e9", b"\xff"])
-def test_what_nobody_understands_is_one_share(said: bytes) -> None:
-    """A member of another version does not stop the group."""
+def test_invalid_weight_counts_as_one(said: bytes) -> None:
+    """A member of another version must not break the group."""
     assert decided(one=said, two=b"1") == decided(one=b"1", two=b"1")
 
 
-def test_ranges_are_read_as_they_are_written() -> None:
-    """For people, and back."""
+def test_shard_ranges_round_trip_through_text() -> None:
     assert ranges(frozenset({0, 1, 2, 7, 9, 10})) == "0-2,7,9-10"
     assert ranges(frozenset()) == ""
     for share in decided(one=b"1", two=b"2").values():
@@ -71,14 +66,12 @@ def test_ranges_are_read_as_they_are_written() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "a b", ".", "ä", "x" * 250])
-def test_a_name_that_a_group_does_not_take_is_refused(name: str) -> None:
-    """Before anything is connected."""
+def test_invalid_member_name_is_rejected_before_connecting(name: str) -> None:
     with pytest.raises(SettingsError, match="name"):
         Serving(BridgeSettings(name=name), lambda: None)
 
 
-def test_fixed_shards_are_known_at_once() -> None:
-    """Without a group, and without a log."""
+def test_fixed_shards_are_assigned_without_a_group() -> None:
     serving = Serving(BridgeSettings(shards="0-2"), lambda: None)
     serving.begin()
     assert serving.follow() == ({0, 1, 2}, frozenset())
@@ -89,7 +82,7 @@ def test_fixed_shards_are_known_at_once() -> None:
 
 
 class _Member:
-    """A member whose group says what the test says."""
+    """A fake group member whose assignment the test sets."""
 
     latest: tuple[int, bytes] | None = None
     failure: StopError | None = None
@@ -97,14 +90,13 @@ class _Member:
 
 
 def grouped() -> tuple[Serving, _Member]:
-    """A bridge in a group, and what the group says."""
+    """A bridge's shard assignment and its fake group member."""
     serving, member = Serving(BridgeSettings(), lambda: None), _Member()
     serving._member = member  # type: ignore[assignment]
     return serving, member
 
 
-def test_the_group_decides_and_what_it_said_last_counts() -> None:
-    """Gained and lost are the difference; before the first assignment nothing is known."""
+def test_polling_reports_gained_and_lost_shards_of_the_latest_assignment() -> None:
     serving, member = grouped()
     assert serving.follow() == (frozenset(), frozenset())
     assert not serving.known
@@ -118,8 +110,7 @@ def test_the_group_decides_and_what_it_said_last_counts() -> None:
     assert serving.known, "a bridge may serve none"
 
 
-def test_a_bridge_whose_name_another_has_taken_ends() -> None:
-    """The group's error is the bridge's."""
+def test_bridge_stops_when_another_takes_its_name() -> None:
     serving, member = grouped()
     member.failure = StopError("another process has joined")
     with pytest.raises(StopError, match="another process"):
@@ -127,12 +118,11 @@ def test_a_bridge_whose_name_another_has_taken_ends() -> None:
 
 
 def devices_of(count: int) -> Callable[[int], list[str]]:
-    """As many devices in each shard."""
+    """Return a function that lists this many devices for each shard."""
     return lambda shard: [f"{shard}/{n}" for n in range(count)]
 
 
-def test_devices_are_invited_shard_by_shard_at_a_bounded_rate() -> None:
-    """Each once; a shard that is given up meanwhile is not gone on with."""
+def test_hello_requests_are_rate_limited_and_skip_removed_shards() -> None:
     invitations, sent = Invitations(), list[str]()
     invitations.add([3, 1])
     invitations.add([1, 2])
@@ -146,8 +136,7 @@ def test_devices_are_invited_shard_by_shard_at_a_bounded_rate() -> None:
     assert invitations.send(devices_of(3), lambda _: True) == 0
 
 
-def test_an_invitation_that_nobody_takes_waits() -> None:
-    """A full connection is tried again, with the same device."""
+def test_hello_request_is_retried_when_the_connection_is_full() -> None:
     invitations, sent = Invitations(), list[str]()
     invitations.add([1])
     assert invitations.send(devices_of(2), lambda _: False) == 0

@@ -1,4 +1,4 @@
-"""Schedules of a moving shard that lost or doubled batches in a model, each by its name, with real bridges."""
+"""Replay, with real bridges, the shard-move schedules that lost or duplicated batches in a model."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SHARD = shard_of(NAME)
 
 
 class Story:
-    """A world without chance: one device, two bridges, moved by hand."""
+    """A deterministic world with one device and two bridges, which the test advances by hand."""
 
     def __init__(self) -> None:
         self.world = MovesWorld(0, bridges=2, devices=1)
@@ -24,7 +24,7 @@ class Story:
         self.new = (self.old + 1) % PARTITIONS
 
     def table(self, partition: int) -> int:
-        """The shard shall be in `partition` from now on; the table's number."""
+        """Write a table that assigns the shard to `partition`, and return the table's number."""
         last = self.world.log.tables()[-1]
         wanted = list(last.partitions)
         wanted[SHARD] = partition
@@ -32,13 +32,13 @@ class Story:
         return last.number + 1
 
     def side(self, index: int) -> BridgeLog:
-        """A bridge's side to the log."""
+        """Return a bridge's log writer."""
         bridge = self.world.bridges[index]
         assert bridge is not None
         return bridge._bridge_log
 
     def go(self, *bridges: int, rounds: int = 12, device: bool = True) -> None:
-        """Only these bridges run, everything they append lands, and the device talks to them."""
+        """Run only these bridges, completing all their appends and letting the device talk to them."""
         world = self.world
         world.paused = {0, 1} - set(bridges)
         for _ in range(rounds):
@@ -60,30 +60,29 @@ class Story:
             world.check_now()
 
     def markers(self, partition: int) -> list[Kind]:
-        """The markers in a partition, those that are void too."""
+        """Return the markers in a partition, including fenced ones."""
         values = [record.value for record in self.world.log.all_records.get((LOG_BATCHES, partition), [])]
         return [Kind(value[4]) for value in values if value[4] in (Kind.OUT, Kind.IN)]
 
     def dedup(self, partition: int) -> PartitionDedup:
-        """What the log's records say."""
+        """Return the deduplication state that follows from the partition's records."""
         self.world.check_now()
         return self.world._oracle[partition]
 
     def lands(self) -> None:
-        """The lake reads all that there is."""
+        """Let the worker write all available records to the lake."""
         self.world.workers[0].take_up(list(range(PARTITIONS)))
         while self.world.workers[0].step(self.world.random):
             pass
 
     def ends_well(self) -> None:
-        """Everything lands once, in order."""
+        """Assert that every batch reaches the lake once and in order."""
         self.world.settle()
         self.world.check_end()
         self.world.close()
 
 
-def test_a_shard_moves_and_its_device_goes_on() -> None:
-    """OUT, IN with the acknowledged seq, then the next seq in the new partition."""
+def test_device_continues_in_the_new_partition_after_a_move() -> None:
     story = Story()
     story.device.accepted = 3
     story.go(0)
@@ -98,8 +97,7 @@ def test_a_shard_moves_and_its_device_goes_on() -> None:
     story.ends_well()
 
 
-def test_a_paused_bridge_wakes_after_its_shard_moved_and_the_gap_is_deleted() -> None:
-    """A bridge with the old table appends behind a deleted OUT: it publishes nothing and loads its checkpoint again."""
+def test_paused_bridge_restores_its_state_after_the_out_marker_was_deleted() -> None:
     story = Story()
     story.go(0, 1, device=False)
     story.table(story.new)
@@ -130,9 +128,8 @@ def test_a_paused_bridge_wakes_after_its_shard_moved_and_the_gap_is_deleted() ->
     story.ends_well()
 
 
-def test_a_batch_is_sent_again_after_the_move() -> None:
-    """Its acknowledged seq was lost on the way; in the new partition it is a duplicate, since IN brought the
-    acknowledged seq."""
+def test_batch_resent_after_a_move_is_a_duplicate() -> None:
+    """The IN marker carries the acknowledged seq to the new partition."""
     story = Story()
     story.device.accepted = 2
     story.go(0)
@@ -143,14 +140,13 @@ def test_a_batch_is_sent_again_after_the_move() -> None:
     before = bridge._tally.duplicates
     bridge.receive(batch_topic(NAME), story.device.message(2))
     assert bridge._tally.duplicates == before + 1
-    # Also when somebody appends it all the same.
+    # It is a duplicate even if a bridge appends it anyway.
     story.world.log.append(LOG_BATCHES, story.new, b"", story.device.message(2))
     story.go(0)
     story.ends_well()
 
 
-def test_an_early_bird_writes_before_in() -> None:
-    """Somebody who learned the new table first appends to the new partition before IN: void, and sent again later."""
+def test_batch_appended_before_the_in_marker_is_fenced_and_resent() -> None:
     story = Story()
     story.device.accepted = 1
     story.go(0)
@@ -163,8 +159,7 @@ def test_an_early_bird_writes_before_in() -> None:
     story.ends_well()
 
 
-def test_a_marker_twice() -> None:
-    """A repeated IN sets no acknowledged seq back, and a late OUT does not void a shard that came back."""
+def test_repeated_in_and_late_out_markers_are_fenced() -> None:
     story = Story()
     story.device.accepted = 1
     story.go(0)
@@ -189,8 +184,7 @@ def test_a_marker_twice() -> None:
     story.ends_well()
 
 
-def test_two_bridges_move_it_at_once() -> None:
-    """Both write both markers; one of each counts."""
+def test_only_one_of_each_marker_counts_when_two_bridges_move_a_shard() -> None:
     story = Story()
     story.device.accepted = 1
     story.go(0, 1)
@@ -205,9 +199,7 @@ def test_two_bridges_move_it_at_once() -> None:
     story.ends_well()
 
 
-def test_a_mover_dies_between_out_and_in() -> None:
-    """The next bridge finds OUT and state in the old partition's dedup state, also behind its checkpoint, and goes
-    on."""
+def test_next_bridge_finishes_a_move_interrupted_between_out_and_in() -> None:
     story = Story()
     story.device.accepted = 2
     story.go(0)
@@ -227,8 +219,7 @@ def test_a_mover_dies_between_out_and_in() -> None:
     story.ends_well()
 
 
-def test_a_checkpoint_has_out() -> None:
-    """A bridge that starts from a checkpoint behind OUT knows that the shard is gone, and where OUT was."""
+def test_checkpoint_preserves_the_out_marker() -> None:
     story = Story()
     story.device.accepted = 2
     story.go(0)
@@ -247,8 +238,7 @@ def test_a_checkpoint_has_out() -> None:
     story.ends_well()
 
 
-def test_a_log_rewound_by_power_loss_gets_its_out_again() -> None:
-    """The old partition lost OUT, the new one has IN: OUT is written again, and the worker that waits at IN goes on."""
+def test_out_marker_lost_by_truncation_is_written_again() -> None:
     story = Story()
     story.device.accepted = 2
     story.go(0)
@@ -272,9 +262,7 @@ def test_a_log_rewound_by_power_loss_gets_its_out_again() -> None:
     story.ends_well()
 
 
-def test_a_log_rewound_behind_a_move_is_read_again_by_the_worker() -> None:
-    """Both partitions and the tables are as before the move; the lake knows it. Nothing is written twice, all goes
-    on."""
+def test_worker_writes_nothing_twice_after_truncation_undoes_a_move() -> None:
     story = Story()
     story.device.accepted = 2
     story.go(0)
@@ -297,7 +285,7 @@ def test_a_log_rewound_behind_a_move_is_read_again_by_the_worker() -> None:
     story.world._checked.clear()
     story.world.log_may_be_rewound = True
     story.lands()
-    # The device trimmed what the log has lost; it says so, goes on, and is moved once more.
+    # The device has deleted what the log lost. It reports that in a hello and continues, and the shard is moved again.
     story.device.accepted = 6
     story.go(1)
     story.table(story.new)
@@ -309,8 +297,8 @@ def test_a_log_rewound_behind_a_move_is_read_again_by_the_worker() -> None:
     story.world.close()
 
 
-def test_devices_are_told_when_in_is_folded() -> None:
-    """Without a hello: those refused in between need not wait for their stall time to learn how far they are."""
+def test_devices_are_acknowledged_without_a_hello_once_in_is_applied() -> None:
+    """Devices that were rejected during the move need not wait for their stall timers."""
     story = Story()
     story.device.accepted = 2
     story.go(0)
@@ -323,8 +311,7 @@ def test_devices_are_told_when_in_is_folded() -> None:
     story.ends_well()
 
 
-def test_a_hello_between_out_and_in_is_answered_after_in() -> None:
-    """No partition accepts the shard then, so nobody knows its acknowledged seq; the hello waits."""
+def test_hello_between_out_and_in_is_answered_after_in() -> None:
     story = Story()
     story.device.accepted = 2
     story.go(0)

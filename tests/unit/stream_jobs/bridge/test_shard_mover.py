@@ -1,4 +1,4 @@
-"""The shard tables whose topic was truncated, and what a bridge writes again."""
+"""Test how a bridge rewrites shard tables after their topic was truncated."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PARTITIONS = 3
 
 
 class _Client:
-    """The topic of the tables only."""
+    """A fake log client that has only the topic of the shard tables."""
 
     connections = 1
 
@@ -45,7 +45,7 @@ class _Client:
 
 
 def _story(*moves: tuple[int, int]) -> list[Table]:
-    """Table 1, then one for each (shard, partition)."""
+    """Return table 1, followed by one table for each (shard, partition) move."""
     tables = [first_table(PARTITIONS)]
     for moved, to in moves:
         places = tables[-1].partitions
@@ -54,7 +54,7 @@ def _story(*moves: tuple[int, int]) -> list[Table]:
 
 
 def _moved(tables: list[Table], markers: int = 1000) -> dict[int, PartitionDedup]:
-    """The deduplicates when that many markers of those due were written."""
+    """Return the deduplication states after this many of the due markers were written."""
     dedups = {number: PartitionDedup(number, tables[0].partitions) for number in range(PARTITIONS)}
     moves = Moves()
     moves.follow(tables)
@@ -80,8 +80,7 @@ def _elsewhere(shard: int) -> int:
 
 
 @pytest.mark.parametrize("left", [0, 1, 2])
-def test_a_bridge_that_knows_lost_tables_writes_them_again(left: int) -> None:
-    """All or some are gone: it says so, and every number has the table that it had."""
+def test_lost_tables_are_rewritten_from_memory_with_an_alert(left: int) -> None:
     tables, told = _story((7, _elsewhere(7)), (9, _elsewhere(9))), list[str]()
     client, mover = _Client(*tables), Mover(told.append)
     mover.follow(client, None)  # type: ignore[arg-type]
@@ -93,8 +92,7 @@ def test_a_bridge_that_knows_lost_tables_writes_them_again(left: int) -> None:
     assert len(told) == 1
 
 
-def test_tables_of_another_history_count() -> None:
-    """Somebody wrote table 2 anew before the bridge looked: numbers are never given twice."""
+def test_table_rewritten_by_another_process_wins() -> None:
     tables, other, told = _story((7, _elsewhere(7))), _story((8, _elsewhere(8))), list[str]()
     client, mover = _Client(*tables), Mover(told.append)
     mover.follow(client, None)  # type: ignore[arg-type]
@@ -104,9 +102,7 @@ def test_tables_of_another_history_count() -> None:
     assert (mover.moves.tables, told) == (other, [])
 
 
-def test_tables_are_derived_from_markers_by_a_bridge_that_never_saw_them() -> None:
-    """Each shard is where the deduplicates have it, with the same number, so that nothing moves and the next table
-    counts."""
+def test_new_bridge_reconstructs_lost_tables_from_markers() -> None:
     tables = _story((7, _elsewhere(7)), (9, _elsewhere(9)), (7, (_elsewhere(7) + 1) % PARTITIONS))
     dedups, told = _moved(tables), list[str]()
     client, mover = _Client(tables[0]), Mover(told.append)
@@ -124,8 +120,8 @@ def test_tables_are_derived_from_markers_by_a_bridge_that_never_saw_them() -> No
     assert (len(told), len(client.records)) == (1, 4)
 
 
-def test_a_shard_between_out_and_in_is_not_guessed() -> None:
-    """Only the lost table says where it goes; the error says what to do."""
+def test_reconstruction_fails_for_a_shard_between_out_and_in() -> None:
+    """Only the lost table says where the shard was going."""
     tables = _story((7, _elsewhere(7)))
     dedups = _moved(tables, markers=1)
     client, mover = _Client(tables[0]), Mover(lambda text: None)
@@ -135,8 +131,7 @@ def test_a_shard_between_out_and_in_is_not_guessed() -> None:
     assert client.all_tables() == tables[:1]
 
 
-def test_nothing_is_missing_where_all_tables_are_known() -> None:
-    """Also before any marker is written, and where the bridge had not read the newest table."""
+def test_no_table_is_reconstructed_when_none_is_lost() -> None:
     tables = _story((7, _elsewhere(7)))
     assert missing(tables, _moved(tables, markers=0)) == []
     assert missing(tables, _moved(tables)) == []

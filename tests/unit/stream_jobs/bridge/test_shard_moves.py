@@ -1,4 +1,4 @@
-"""What is due of a moving shard, and where its records go, from tables and deduplicates alone."""
+"""Test how due markers and shard owners are derived from shard tables and deduplication states."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SHARD = shard_of("dev-1")
 
 
 def _tables(*places: int) -> list[Table]:
-    """SHARD in these partitions, one table after the other; every other shard stays in 0."""
+    """Return successive tables that put SHARD in these partitions. All other shards stay in partition 0."""
     found = [Table(1, 1, tuple(places[0] if shard == SHARD else 0 for shard in range(limits.SHARDS)))]
     for place in places[1:]:
         found.append(following(found[-1], [place if s == SHARD else 0 for s in range(limits.SHARDS)]))
@@ -35,14 +35,12 @@ def _land(dedups: dict[int, PartitionDedup], due: Due) -> None:
     dedups[due.partition].apply(dedups[due.partition].next_offset, 0, header, bytes(body))
 
 
-def test_only_tables_that_move_the_shard_are_handovers() -> None:
-    """With the number of the table by which it goes."""
+def test_handovers_list_only_the_tables_that_move_the_shard() -> None:
     assert handovers(_tables(0, 0, 1, 1, 0), SHARD) == [Handover(3, 0, 1), Handover(5, 1, 0)]
     assert handovers([first_table(3)], SHARD) == []
 
 
-def test_pending_tables_are_gone_through_in_order() -> None:
-    """OUT 0, IN 1, OUT 1, IN 2, OUT 2, IN 0; between OUT and IN nobody owns it."""
+def test_markers_of_several_pending_tables_are_due_in_order() -> None:
     tables = _tables(0, 1, 2, 0)
     dedups, path = _dedups(tables), handovers(tables, SHARD)
     seen = []
@@ -56,8 +54,7 @@ def test_pending_tables_are_gone_through_in_order() -> None:
     assert owner(SHARD, 0, path, dedups) == 0
 
 
-def test_a_partition_that_is_not_taken_up_is_waited_for() -> None:
-    """Neither a marker nor an owner can be known."""
+def test_no_marker_or_owner_while_a_partition_is_not_restored() -> None:
     tables = _tables(0, 1)
     dedups, path = _dedups(tables), handovers(tables, SHARD)
     del dedups[1]
@@ -71,8 +68,7 @@ def test_a_partition_that_is_not_taken_up_is_waited_for() -> None:
     assert [due.kind for due in moves.due(dedups, lambda _: True)] == [Kind.OUT]
 
 
-def test_a_lost_out_is_written_again_and_the_later_owner_counts() -> None:
-    """The old partition's log was rewound: both own the shard, records go to the later one."""
+def test_lost_out_marker_is_due_again_and_the_later_owner_wins() -> None:
     tables = _tables(0, 1)
     dedups, path = _dedups(tables), handovers(tables, SHARD)
     for _ in range(2):
@@ -88,8 +84,7 @@ def test_a_lost_out_is_written_again_and_the_later_owner_counts() -> None:
     assert next_due(SHARD, path, dedups) is None
 
 
-def test_one_marker_of_a_shard_is_under_way_at_once_and_only_by_who_serves_it() -> None:
-    """Until it is settled."""
+def test_only_the_serving_bridge_has_one_marker_per_shard_in_flight() -> None:
     tables = _tables(0, 1)
     dedups, moves = _dedups(tables), Moves()
     moves.follow(tables)
@@ -101,7 +96,7 @@ def test_one_marker_of_a_shard_is_under_way_at_once_and_only_by_who_serves_it() 
 
 
 def _opened(dedup: PartitionDedup, device: str, count: int) -> None:
-    """The device was switched on that often, every ten minutes, and is now off."""
+    """Record this many producer sessions of a device that restarted every ten minutes and is now off."""
     lot = random.Random(device)
     for start in range(count):
         at_s = 1_790_000_000 + start * 600 + lot.randrange(9)
@@ -112,8 +107,8 @@ def _opened(dedup: PartitionDedup, device: str, count: int) -> None:
 
 
 @pytest.mark.slow
-def test_a_shard_of_devices_that_are_switched_on_all_day_moves() -> None:
-    """Four of them, each with the openings of thirty days: 345 KB of state, which IN carries compressed."""
+def test_shard_with_thirty_days_of_sessions_can_move() -> None:
+    """Four devices have 345 KB of state, which the IN marker carries compressed."""
     tables = _tables(0, 1)
     dedups, path = _dedups(tables), handovers(tables, SHARD)
     names = [name for name in (f"solar-{n}" for n in range(5000)) if shard_of(name) == SHARD][:4]
@@ -128,8 +123,7 @@ def test_a_shard_of_devices_that_are_switched_on_all_day_moves() -> None:
     assert dedups[1].shard_state(SHARD) == state
 
 
-def test_a_shard_that_is_too_large_is_not_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """IN could not carry it, so OUT is not written; it is told once, and looked at again when something changes."""
+def test_oversized_shard_is_not_released_and_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stream_jobs.bridge.shard_moves.MARKER_BYTES_MAX", 1000)
     tables = _tables(0, 1)
     dedups, moves = _dedups(tables), Moves()
@@ -144,8 +138,8 @@ def test_a_shard_that_is_too_large_is_not_given_up(monkeypatch: pytest.MonkeyPat
     assert len(moves.due(dedups, lambda _: True)) == 1
 
 
-def test_a_shard_that_grew_before_a_late_out_stops_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A bridge was paused with OUT under way. There is room for a quarter more; beyond that it is an alarm."""
+def test_shard_that_grew_before_a_late_out_marker_does_not_stop_the_bridge(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A bridge was paused with OUT in flight. The state may grow by a quarter of a record without an alert."""
     tables = _tables(0, 1)
     dedups, path = _dedups(tables), handovers(tables, SHARD)
     _opened(dedups[0], "dev-1", 100)

@@ -1,4 +1,4 @@
-"""Checkpoints and taking up a partition, on a model of the log."""
+"""Test checkpoints and restoring a partition, against a model of the message log."""
 
 from __future__ import annotations
 
@@ -44,15 +44,13 @@ def _checkpoint(log: ModelLog, until: int, topic_id: str = "topic-1") -> None:
     log.append(LOG_CHECKPOINTS, None, encode_checkpoint(topic_id, _dedup(log, until), _last(log, until)))
 
 
-def test_without_a_checkpoint_the_log_is_folded_from_its_start() -> None:
-    """All records, from offset 0."""
+def test_restore_without_a_checkpoint_reads_from_the_start() -> None:
     log = _log(5)
     found = restore(ModelClient(log), 0, TABLE)
     assert (found.dedup.acknowledged("a", EPOCH), found.records_read, found.alarms) == (5, 5, ())
 
 
-def test_the_highest_checkpoint_counts_not_the_last_written() -> None:
-    """A paused bridge writes an old one late: it is passed over."""
+def test_restore_uses_the_highest_checkpoint_not_the_last_written() -> None:
     log = _log(5)
     _checkpoint(log, 4)
     _checkpoint(log, 2)
@@ -61,8 +59,7 @@ def test_the_highest_checkpoint_counts_not_the_last_written() -> None:
     assert found.dedup.to_bytes() == _dedup(log, 5).to_bytes()
 
 
-def test_records_that_are_deleted_and_not_covered_stop_the_bridge() -> None:
-    """It says which are missing."""
+def test_restore_stops_if_deleted_records_are_not_covered_by_a_checkpoint() -> None:
     log = _log(5)
     log.delete_before(LOG_BATCHES, 3)
     with pytest.raises(StopError, match="records 0 to 2 are deleted"):
@@ -74,8 +71,7 @@ def test_records_that_are_deleted_and_not_covered_stop_the_bridge() -> None:
     assert restore(ModelClient(log), 0, TABLE).dedup.next_offset == 5
 
 
-def test_a_rewound_log_is_reported_and_folded_as_it_is() -> None:
-    """A checkpoint above the log's end is of another history: alarm, and it has to be replaced."""
+def test_truncated_log_is_reported_and_restored_from_its_records() -> None:
     log = _log(5)
     _checkpoint(log, 2)
     _checkpoint(log, 5)
@@ -87,13 +83,12 @@ def test_a_rewound_log_is_reported_and_folded_as_it_is() -> None:
 
 
 def _rewound(log: ModelLog, offset: int) -> None:
-    """Power loss took the records from `offset` on, and the device, which has trimmed one of them, sends the rest."""
+    """Truncate the log at `offset`. The device has deleted one of the lost batches, and resends the rest."""
     del log.records[LOG_BATCHES][offset:]
     log.clock.advance(1)
 
 
-def test_a_rewound_log_that_has_grown_again_is_told_by_the_last_record() -> None:
-    """Lengths match, contents do not: the checkpoints of the other history are passed over, the one before counts."""
+def test_truncated_and_regrown_log_is_detected_by_the_last_record() -> None:
     log = _log(5)
     for until in (2, 4, 5):
         _checkpoint(log, until)
@@ -113,8 +108,8 @@ def test_a_rewound_log_that_has_grown_again_is_told_by_the_last_record() -> None
     assert found.replace
 
 
-def test_the_same_batch_at_the_same_place_is_another_record() -> None:
-    """A device sent it again after the log was rewound; what is before it may be another."""
+def test_resent_batch_at_the_same_offset_counts_as_a_different_record() -> None:
+    """The records before it may differ, although its value is the same."""
     log = _log(5)
     _checkpoint(log, 5)
     values = [record.value for record in log.records[LOG_BATCHES]]
@@ -125,8 +120,7 @@ def test_the_same_batch_at_the_same_place_is_another_record() -> None:
     assert (found.dedup.acknowledged("a", EPOCH), found.replace) == (3, True)
 
 
-def test_a_checkpoint_whose_last_record_is_deleted_counts() -> None:
-    """There is nothing left to compare with."""
+def test_checkpoint_is_valid_if_its_last_record_is_deleted() -> None:
     log = _log(5)
     _checkpoint(log, 4)
     log.delete_before(LOG_BATCHES, 4)
@@ -135,8 +129,7 @@ def test_a_checkpoint_whose_last_record_is_deleted_counts() -> None:
     assert found.last_crc == _last(log, 5)
 
 
-def test_reading_on_begins_with_the_record_before() -> None:
-    """Another one there, an end before, deleted records: a changed log. Without its checksum nothing is compared."""
+def test_resumed_read_verifies_the_preceding_record() -> None:
     log = _log(4)
     client = ModelClient(log)
     last = _last(log, 3)
@@ -154,8 +147,7 @@ def test_reading_on_begins_with_the_record_before() -> None:
         list(read_on(client, 0, 3, last, END))
 
 
-def test_a_topic_made_anew_is_reported_and_folded_as_it_is() -> None:
-    """A checkpoint of another topic id does not count, however high it is."""
+def test_recreated_topic_is_reported_and_its_old_checkpoints_are_ignored() -> None:
     log = _log(5)
     _checkpoint(log, 5, topic_id="topic-0")
     found = restore(ModelClient(log), 0, TABLE)
@@ -165,8 +157,7 @@ def test_a_topic_made_anew_is_reported_and_folded_as_it_is() -> None:
     assert found.replace
 
 
-def test_a_damaged_checkpoint_is_reported_and_passed_over() -> None:
-    """An unreadable record in the checkpoint topic is an alarm, not an end."""
+def test_corrupt_checkpoint_is_reported_and_skipped() -> None:
     log = _log(3)
     _checkpoint(log, 2)
     log.append(LOG_CHECKPOINTS, None, b"nonsense")
@@ -175,8 +166,7 @@ def test_a_damaged_checkpoint_is_reported_and_passed_over() -> None:
     assert "not a checkpoint" in found.alarms[0]
 
 
-def test_a_checkpoint_of_another_place_stops_the_bridge() -> None:
-    """Its dedup state says another partition than the record does."""
+def test_checkpoint_of_another_partition_stops_the_bridge() -> None:
     log = _log(1)
     dedup = PartitionDedup(3, first_table(4).partitions)
     log.append(LOG_CHECKPOINTS, None, encode_checkpoint("topic-1", dedup, None))
@@ -184,8 +174,7 @@ def test_a_checkpoint_of_another_place_stops_the_bridge() -> None:
         restore(ModelClient(log), 0, TABLE)
 
 
-def test_of_equal_checkpoints_the_first_counts() -> None:
-    """Two bridges at the same offset: whichever position, nothing below it is needed."""
+def test_first_of_two_checkpoints_at_the_same_offset_wins() -> None:
     kept = [Kept(position, Checkpoint(1, "t", 7, b"")) for position in (3, 4)]
     found = highest(kept, "t", 100)
     assert found is not None
@@ -193,8 +182,7 @@ def test_of_equal_checkpoints_the_first_counts() -> None:
     assert highest(kept, "t", 6) is None
 
 
-def test_a_checkpoint_survives_its_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Encoded and decoded it is the same; damaged, of another version or too large it is refused."""
+def test_checkpoint_round_trips_and_invalid_ones_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     dedup = _dedup(_log(3), 3)
     data = encode_checkpoint("t", dedup, 6)
     found = decode_checkpoint(data)

@@ -1,4 +1,4 @@
-"""What the services may do in the log: what each needs is there, and what it must not have is not."""
+"""Test that the Kafka ACLs give each service what it needs, and nothing more."""
 
 from __future__ import annotations
 
@@ -13,12 +13,11 @@ from stream_jobs.kafka_client.acls import rights
 
 
 def granted(service: str) -> set[tuple[str, str]]:
-    """(operation, topic or group) of a service."""
+    """Return the (operation, topic or group) pairs that a service is allowed."""
     return {(right.operation, right.name) for right in rights() if right.service == service and right.allowed}
 
 
-def test_a_worker_writes_nothing() -> None:
-    """It reads batches and tables, and deletes records that have landed."""
+def test_worker_may_read_and_trim_but_not_write() -> None:
     assert {operation for operation, _ in granted("service:worker")} == {
         "Describe",
         "DescribeConfigs",
@@ -28,16 +27,14 @@ def test_a_worker_writes_nothing() -> None:
     assert {name for operation, name in granted("service:worker") if operation == "Delete"} == {LOG_BATCHES}
 
 
-def test_a_bridge_keeps_the_batches() -> None:
-    """It appends to them, and deletes old checkpoints only."""
+def test_bridge_may_delete_checkpoints_but_not_batches() -> None:
     found = granted("service:bridge")
     assert {name for operation, name in found if operation == "Write"} == {LOG_BATCHES, LOG_TABLES, LOG_CHECKPOINTS}
     assert {name for operation, name in found if operation == "Delete"} == {LOG_CHECKPOINTS}
     assert {name for operation, name in found if operation == "Create"} >= {LOG_SHARDS, LOG_BATCHES}
 
 
-def test_the_bridges_group_is_theirs() -> None:
-    """Workers have groups of names like it, and may not join this one."""
+def test_only_bridges_may_join_their_group() -> None:
     assert [right.service for right in rights() if right.name == "edgewater-bridges" and right.allowed] == [
         "service:bridge"
     ]
@@ -54,8 +51,7 @@ def test_the_bridges_group_is_theirs() -> None:
         ("O=CN=service:operator", None),
     ],
 )
-def test_a_principal_is_the_common_name(subject: str, principal: str | None) -> None:
-    """With its colon; and no other part of a subject can pass for one."""
+def test_principal_is_taken_only_from_the_common_name(subject: str, principal: str | None) -> None:
     found = tls_properties(Node(number=1, port=1, controller_port=2), "h", Path("i"), Path("a"), ["service:log"])
     rule = found["ssl.principal.mapping.rules"].removeprefix("RULE:").partition("/")[0]
     match = re.fullmatch(rule, subject)

@@ -1,4 +1,4 @@
-"""Who closes a client of the log leaves nothing behind: the process goes on and connects again, for months."""
+"""Test that closing a log client leaks nothing, since a process may reconnect for months."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from tests.kit.wait import DEADLINE_S, until
 
 @pytest.fixture(scope="module")
 def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogThread]:
-    """One log with our topics."""
+    """A log server with Edgewater's topics."""
     with log_thread(tmp_path_factory.mktemp("log")) as found:
         ensure_topics(found.bootstrap_servers, 1)
         yield found
 
 
 def reading(servers: str) -> LogClient:
-    """A client that has read, for which it has a second connection."""
+    """Return a client that has read records, for which it opens a second connection."""
     client = LogClient(servers)
     with_record = LogProducer(servers)
     with_record.append_now(LOG_BATCHES, 0, None, b"value")
@@ -36,14 +36,14 @@ def reading(servers: str) -> LogClient:
 
 
 def looking(servers: str) -> ClusterClient:
-    """What `status` and the console ask; it connects when it is asked something."""
+    """Return the client that `status` and the console use. It connects on its first request."""
     client = ClusterClient(servers)
     assert client.nodes()
     return client
 
 
 def joined(servers: str) -> Member:
-    """A member that has its share."""
+    """Return a group member that has received its assignment."""
     settings = MemberSettings(
         bootstrap_servers=servers, client_id="m", group="g", topic=LOG_SHARDS, name="one", said=b"",
         session_timeout_s=10,
@@ -63,8 +63,7 @@ def joined(servers: str) -> Member:
     ],
     ids=["producer", "client", "member", "health", "reader"],
 )  # fmt: skip
-def test_a_closed_client_leaves_no_thread_and_no_connection(log: LogThread, connect: Callable[[str], Any]) -> None:
-    """The log sees its connections end."""
+def test_closed_client_leaves_no_thread_and_no_connection(log: LogThread, connect: Callable[[str], Any]) -> None:
     others, threads = set(log.connections.open), set(threading.enumerate())
     client = connect(log.bootstrap_servers)
     until(lambda: log.connections.open - others, what="its connection")

@@ -1,4 +1,4 @@
-"""What a consumer of the embedded log gets, and when."""
+"""Test when a consumer of the embedded log receives records."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests.kit.log_thread import log_thread
 from tests.kit.wait import DEADLINE_S
 
 
-def test_a_waiting_consumer_gets_a_record_at_once_whatever_its_size(tmp_path: Path, monkeypatch) -> None:
-    """Long before its fetch is over, and though it is larger than what is asked for: else it would wait for ever."""
+def test_waiting_fetch_returns_a_new_record_at_once_whatever_its_size(tmp_path: Path, monkeypatch) -> None:
+    """A record larger than the fetch limit must be returned too, or the consumer would wait forever."""
     # The fetch outlasts the deadline, so only the record can end it.
     fetch_ms = round(2000 * DEADLINE_S)
     monkeypatch.setattr("edgewater_server.log_server.handlers.produce_fetch.WAIT_MAX_S", fetch_ms / 1000)

@@ -1,4 +1,4 @@
-"""What the log's topics must be like: every unsafe setting is named, with what is needed and the next step."""
+"""Test that every unsafe topic setting is reported with the required value and the next step."""
 
 from __future__ import annotations
 
@@ -16,12 +16,11 @@ ONE = FoundTopic(4, 1, {**WANTED[LOG_BATCHES].configs, "min.insync.replicas": "1
 
 
 def wrong(found: FoundTopic, brokers: int = 3, name: str = LOG_BATCHES) -> str:
-    """The problem, or an empty text."""
+    """Return the topic's problem, or "" if it has none."""
     return problem(name, WANTED[name], found, brokers) or ""
 
 
 def test_safe_topics_pass() -> None:
-    """Three replicas on three brokers, one on one, and more partitions than were asked for."""
     assert wrong(THREE) == ""
     assert wrong(ONE, brokers=1) == ""
     assert wrong(replace(THREE, partitions=9)) == ""
@@ -30,8 +29,7 @@ def test_safe_topics_pass() -> None:
 
 @pytest.mark.parametrize("replicas", [1, 2])
 @pytest.mark.parametrize("brokers", [3, 5])
-def test_too_few_replicas_are_named(replicas: int, brokers: int) -> None:
-    """Topic, replicas, how many are wanted, next step."""
+def test_too_few_replicas_are_reported(replicas: int, brokers: int) -> None:
     text = wrong(replace(THREE, replicas=replicas), brokers)
     assert f"{LOG_BATCHES} has {replicas} replica" in text
     assert f"{brokers} brokers; 3 are needed" in text
@@ -51,32 +49,27 @@ def test_too_few_replicas_are_named(replicas: int, brokers: int) -> None:
         ("unclean.leader.election.enable", "true", "needs false"),
     ],
 )
-def test_unsafe_settings_are_named(key: str, value: str, needed: str) -> None:
-    """What it is, what it must be, and the tool."""
+def test_unsafe_settings_are_reported(key: str, value: str, needed: str) -> None:
     text = wrong(replace(THREE, configs={**THREE.configs, key: value}))
     assert f"log topic {LOG_BATCHES} has {key}={value}, Edgewater {needed}" in text
     assert "kafka-configs --alter" in text
 
 
-def test_what_the_log_does_not_say_is_not_taken_for_right() -> None:
-    """A setting that is missing from the answer is an error."""
+def test_setting_missing_from_the_description_is_an_error() -> None:
     for key in THREE.configs:
         left = {name: value for name, value in THREE.configs.items() if name != key}
         assert key in wrong(replace(THREE, configs=left))
 
 
-def test_one_replica_in_sync_with_itself_only() -> None:
-    """min.insync.replicas 2 with one replica stops every write."""
+def test_single_replica_requires_min_in_sync_of_one() -> None:
     assert "needs 1" in wrong(replace(ONE, configs={**ONE.configs, "min.insync.replicas": "2"}), brokers=1)
 
 
-def test_the_tables_have_one_partition() -> None:
-    """Their order is that of one partition."""
+def test_shard_table_topic_must_have_one_partition() -> None:
     assert "must have one" in wrong(replace(THREE, partitions=2), name=LOG_TABLES)
 
 
-def test_larger_messages_are_fine_and_checkpoints_need_them() -> None:
-    """The limit is the least that is needed."""
+def test_max_message_bytes_is_a_minimum_and_higher_for_checkpoints() -> None:
     larger = replace(THREE, configs={**THREE.configs, "max.message.bytes": "99999999"})
     assert wrong(larger) == wrong(larger, name=LOG_CHECKPOINTS) == ""
     assert "max.message.bytes" in wrong(THREE, name=LOG_CHECKPOINTS)
@@ -97,13 +90,13 @@ def test_larger_messages_are_fine_and_checkpoints_need_them() -> None:
         ),
     ],
 )
-def test_new_topics_set_what_the_defaults_lack(replicas: int, defaults: dict[str, str], chosen: dict[str, str]) -> None:
-    """Defaults that are safe stay the log's business."""
+def test_new_topics_override_only_unsafe_defaults(
+    replicas: int, defaults: dict[str, str], chosen: dict[str, str]
+) -> None:
     assert new_configs(replicas, defaults) == chosen
 
 
-def test_rights_are_compared_by_name() -> None:
-    """A log that knows no rights says nothing; one that does must name all that is wanted."""
+def test_missing_operation_is_found_unless_the_log_has_no_acls() -> None:
     assert missing_right(("Read", "DescribeConfigs"), ()) is None
     assert missing_right(("Read", "DescribeConfigs"), ("READ", "DESCRIBE_CONFIGS")) is None
     assert missing_right(("Read", "Write"), ("READ", "DESCRIBE")) == "Write"

@@ -1,4 +1,4 @@
-"""The `[[mappings]]` tables: what is wrong is said with its line, its value and the next step."""
+"""Test parsing `[[mappings]]` tables. Each error must give its line, the value and the next step."""
 
 from __future__ import annotations
 
@@ -44,19 +44,22 @@ HEAD = '# a comment\n\n[[mappings]]\nname = "first"\npreset = "number"\n\n[[mapp
         ('name = "a"\npreset = "number"\nstream = "events"', 10, "needs columns"),
         ('name = "a"\npreset = "number"\ncolumns = { a = "int64" }', 10, "stream of your own"),
         ('name = "a"\npreset = "number"\nstream = "e"\n[mappings.columns]\na = "int65"', 12, "did you mean int64?"),
-        ('name = "a"\npreset = "number"\nstream = "e"\n[mappings.columns]\nts = "int64"', 12, "ts is added automatically"),
+        (
+            'name = "a"\npreset = "number"\nstream = "e"\n[mappings.columns]\nts = "int64"',
+            12,
+            "ts is added automatically",
+        ),
         (
             'name = "a"\npreset = "number"\nstream = "e"\n[mappings.columns]\nrow = "int64"',
             12,
-            "row is there by itself",
+            "row is added to every table automatically",
         ),
         ('name = "a"\npreset = "number"\nstream = "e"\n[mappings.columns]\nb = { typ = "bool" }', 12, "write b ="),
         ('name = "a"\npreset = "number"\nignore_topics = ["a/#/#"]', 10, "only one #"),
         ('name = "a"\npreset = "number"\nignore_topics = [' + '"a",' * 1001 + "]", 10, "1001 entries; at most 1000"),
     ],
 )
-def test_each_mistake_is_named_with_its_line(lines: str, line: int, words: str) -> None:
-    """File, line, value, and what to write."""
+def test_invalid_mapping_is_reported_with_its_line(lines: str, line: int, words: str) -> None:
     with pytest.raises(SettingsError) as caught:
         read_mappings(Path("m.toml"), HEAD + lines)
     assert str(caught.value).startswith(f"m.toml:{line}: ")
@@ -72,15 +75,13 @@ def test_each_mistake_is_named_with_its_line(lines: str, line: int, words: str) 
         ("[[mappings", "is not TOML"),
     ],
 )
-def test_a_file_without_mappings_says_so(text: str, words: str) -> None:
-    """A near miss is recognised."""
+def test_file_without_mappings_is_rejected_with_a_hint(text: str, words: str) -> None:
     with pytest.raises(SettingsError, match=r"m\.toml") as caught:
         read_mappings(Path("m.toml"), text)
     assert words in str(caught.value)
 
 
-def test_a_file_that_is_not_there_or_no_text_says_so(tmp_path: Path) -> None:
-    """Also a directory, and bytes that are no text."""
+def test_missing_or_unreadable_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(SettingsError, match="does not exist"):
         load_mappings(tmp_path / "none.toml")
     with pytest.raises(SettingsError, match="is a directory"):
@@ -90,8 +91,7 @@ def test_a_file_that_is_not_there_or_no_text_says_so(tmp_path: Path) -> None:
         load_mappings(tmp_path / "binary.toml")
 
 
-def test_a_table_adds_to_its_preset() -> None:
-    """Values, names, ignored fields and topics are added; time and device replace."""
+def test_table_extends_its_preset() -> None:
     text = (
         '[[mappings]]\nname = "a"\npreset = "zigbee2mqtt"\nignore = ["linkquality"]\nvalues = { single = 7 }\n'
         'ignore_topics = ["zigbee2mqtt/test/#"]\n'
@@ -107,8 +107,7 @@ def test_a_table_adds_to_its_preset() -> None:
     assert mapping.function == "mapping.a"
 
 
-def test_the_columns_of_every_table_are_those_of_the_worker() -> None:
-    """The two lists are one."""
+def test_reserved_columns_match_those_of_the_worker() -> None:
     assert PROVENANCE == arrow_columns.PROVENANCE
 
 
@@ -121,8 +120,10 @@ def test_the_columns_of_every_table_are_those_of_the_worker() -> None:
         ('preset = "telegraf"', None, "plant", "web-1"),
     ],
 )
-def test_what_stands_for_the_topic_of_a_kafka_record(lines: str, key: bytes | None, topic: str, device: str) -> None:
-    """The topic and the key; with a preset the key alone, which bridges from MQTT call as the MQTT topic."""
+def test_kafka_record_gets_its_topic_from_the_topic_name_and_key(
+    lines: str, key: bytes | None, topic: str, device: str
+) -> None:
+    """With a preset, the key alone is the topic, because MQTT-to-Kafka connectors put the MQTT topic there."""
     (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "a"\nkafka = "plant"\n{lines}')
     assert mapping.topic_of(key) == topic
     payload = b'{"name":"cpu","tags":{"host":"web-1"},"fields":{"idle":5},"timestamp":1767319445}'

@@ -1,4 +1,4 @@
-"""What messages of third-party devices become: Zigbee2MQTT, Tasmota, plain numbers, and what nobody can read."""
+"""Test decoding third-party messages: Zigbee2MQTT, Tasmota, plain values and invalid payloads."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ RECEIVED_US = 1_790_000_000_000_000
 
 
 def decoder(text: str, payload_bytes_max: int = 65536) -> Decoder:
-    """Of the one mapping whose table has these lines."""
+    """Return a decoder for the mapping whose table has these lines."""
     return Decoder(read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\n{text}')[0], payload_bytes_max)
 
 
 def decode(text: str, topic: str, payload: bytes) -> list[Item]:
-    """The items of one message under the mapping `text`."""
+    """Decode one message with the mapping `text`, and return its items."""
     return decoder(text).decode(topic, payload, RECEIVED_US)
 
 
 def reason(text: str, topic: str, payload: bytes) -> str:
-    """Why the message becomes no rows."""
+    """Return the reason why the message is rejected."""
     with pytest.raises(DecodeError) as caught:
         decode(text, topic, payload)
     return str(caught.value)
@@ -59,42 +59,36 @@ STATE = {
 }  # fmt: skip
 
 
-def test_a_zigbee_sensor_becomes_its_numbers_and_booleans() -> None:
-    """Numbers and booleans are readings at `last_seen`; texts and what `update` says are none."""
+def test_zigbee_sensor_gives_readings_at_its_last_seen_time() -> None:
     (item,) = decode(ZIGBEE, "zigbee2mqtt/kitchen door", json.dumps(SENSOR).encode())
     assert item.readings == {"temperature": 21.5, "humidity": 40, "battery": 97, "linkquality": 120, "contact": 1}
     assert (item.device, item.time_us, item.time_received) == ("kitchen-door", 1_767_319_445_000_000, False)
 
 
-def test_a_zigbee_light_has_its_state_and_nested_names() -> None:
-    """ON is 1, nested names are joined by a dot, last_seen may be milliseconds, a friendly name may have slashes."""
+def test_zigbee_light_gives_its_state_and_dotted_nested_names() -> None:
     (item,) = decode(ZIGBEE, "zigbee2mqtt/kitchen/lamp", json.dumps(LIGHT).encode())
     assert item.readings == {"state": 1, "brightness": 215, "color.x": 0.46, "color.y": 0.41}
     assert (item.device, item.time_us) == ("kitchen-lamp", 1_767_319_445_123_000)
 
 
 @pytest.mark.parametrize("payload", [b"offline", b'{"state":"offline"}'])
-def test_zigbee_availability_is_a_reading_of_the_device(payload: bytes) -> None:
-    """Both forms, bare and JSON, become the reading `availability` of the device, not of one more device."""
+def test_zigbee_availability_is_a_reading_of_the_same_device(payload: bytes) -> None:
     (item,) = decode(ZIGBEE, "zigbee2mqtt/kitchen/lamp/availability", payload)
     assert (item.device, item.readings) == ("kitchen-lamp", {"availability": 0.0})
 
 
 @pytest.mark.parametrize("topic", ["bridge/state", "bridge/devices", "bridge/request/x/y", "lamp/set", "a/b/get/state"])
-def test_zigbee_topics_that_are_no_device_are_passed_over(topic: str) -> None:
-    """What the bridge says of itself, and commands, are neither rows nor dead letters, whatever they hold."""
+def test_zigbee_bridge_and_command_topics_are_skipped(topic: str) -> None:
     assert decode(ZIGBEE, f"zigbee2mqtt/{topic}", b"\xff") == []
 
 
-def test_zigbee_under_another_base_topic_needs_its_topic_only() -> None:
-    """The filter may name another base topic, also of two levels with a device of its own."""
+def test_zigbee_preset_works_under_another_base_topic() -> None:
     text = f'{ZIGBEE}\ntopic = "home/z/#"\ndevice = "{{2:}}"'
     assert decode(text, "home/z/a/b", b'{"x":1}')[0].device == "a-b"
     assert decode(text, "home/z/a/b/availability", b"online")[0].device == "a-b"
 
 
-def test_a_tasmota_sensor_keeps_its_nested_names() -> None:
-    """Sensors are prefixed by their name, arrays of numbers numbered, and Time is in the mapping's zone."""
+def test_tasmota_sensor_gives_nested_names_and_local_time() -> None:
     (item,) = decode(f'{TASMOTA}\ntimezone = "Europe/Vienna"', "tele/plug/SENSOR", json.dumps(PLUG).encode())
     assert item.readings == {
         "DS18B20.Temperature": 20.6, "ENERGY.Total": 0.017, "ENERGY.TotalTariff.0": 0, "ENERGY.TotalTariff.1": 0.017,
@@ -103,16 +97,14 @@ def test_a_tasmota_sensor_keeps_its_nested_names() -> None:
     assert (item.device, item.time_us) == ("plug", 1_767_222_000_000_000)
 
 
-def test_a_tasmota_state_and_its_last_will() -> None:
-    """POWER ON is 1, the last will is online or not; what else Tasmota tells about itself is passed over."""
+def test_tasmota_state_and_last_will_become_readings() -> None:
     (item,) = decode(TASMOTA, "tele/plug/STATE", json.dumps(STATE).encode())
     assert item.readings == {"UptimeSec": 48012, "POWER": 1, "Wifi.AP": 1, "Wifi.RSSI": 64}
     assert decode(TASMOTA, "tele/plug/LWT", b"Online")[0].readings == {"LWT": 1}
     assert decode(TASMOTA, "tele/plug/INFO1", b'{"Info1":{"Version":"14.2.0(tasmota)"}}') == []
 
 
-def test_a_tasmota_clock_that_was_not_set_gives_the_time_of_receipt() -> None:
-    """1970 is no time; the row says that its time is that of receipt."""
+def test_unset_tasmota_clock_falls_back_to_the_time_of_receipt() -> None:
     (item,) = decode(TASMOTA, "tele/plug/SENSOR", b'{"Time":"1970-01-01T00:33:28","A":{"B":1}}')
     assert (item.time_us, item.time_received) == (RECEIVED_US, True)
 
@@ -121,14 +113,12 @@ def test_a_tasmota_clock_that_was_not_set_gives_the_time_of_receipt() -> None:
     ("payload", "value"),
     [(b"21.5", 21.5), (b" 21.5\n", 21.5), (b"-3", -3), (b"true", 1), (b"OFF", 0), (b'"ON"', 1), (b'"7.25"', 7.25)],
 )
-def test_a_plain_value_is_one_reading(payload: bytes, value: float) -> None:
-    """A number, boolean or known text, named after the topic's last level."""
+def test_plain_value_becomes_one_reading_named_after_the_last_level(payload: bytes, value: float) -> None:
     (item,) = decode(NUMBER, "sensors/attic/temperature", payload)
     assert (item.device, item.readings) == ("attic", {"temperature": value})
 
 
-def test_an_array_of_objects_is_several_rows_and_one_of_numbers_is_numbered() -> None:
-    """Each object has its own device and time; numbers are name.0, name.1."""
+def test_array_of_objects_gives_several_items_and_array_of_numbers_indexed_names() -> None:
     text = 'topic = "gateway"\ndevice = "{field:id}"\ntime = "at"\nignore = ["id"]'
     payload = b'[{"id":"a","at":1767319445,"x":1},{"id":17,"x":2}]'
     assert [(i.device, i.readings, i.time_received) for i in decode(text, "gateway", payload)] == [
@@ -138,8 +128,7 @@ def test_an_array_of_objects_is_several_rows_and_one_of_numbers_is_numbered() ->
     assert decode(NUMBER, "sensors/a/v", b"[]") == []
 
 
-def test_of_listed_fields_only_those_count() -> None:
-    """An absent one is no error."""
+def test_fields_setting_limits_the_readings() -> None:
     text = f'{ANY}fields = ["a", "b.c", "missing"]\nvalues = {{ running = 1 }}\nnames = {{ a = "speed" }}'
     assert decode(text, "plant/p/state", b'{"a":"12.5","b":{"c":"running"},"z":1}')[0].readings == {
         "speed": 12.5, "b.c": 1
@@ -147,8 +136,7 @@ def test_of_listed_fields_only_those_count() -> None:
     assert decode(text, "plant/p/state", b'{"a":"fast"}')[0].texts == {"speed": "fast"}
 
 
-def test_rows_of_another_stream_keep_their_types_exactly() -> None:
-    """Integers beyond 2^53, text, objects as JSON, booleans and times; an absent field is null."""
+def test_custom_stream_preserves_column_types_exactly() -> None:
     text = (
         f'{ANY}stream = "events"\n[mappings.columns]\ncounter = "int64"\nwhat = {{ type = "string", field = "a.b" }}\n'
         'all = { type = "string", field = "a" }\nok = "bool"\nwhen = "timestamp"\nlevel = "float64"\ngone = "int64"\n'
@@ -181,13 +169,11 @@ def test_rows_of_another_stream_keep_their_types_exactly() -> None:
         (b'"' + b"x" * 70_000 + b'"', "payload of 70002 bytes"),
     ],
 )
-def test_what_cannot_be_read_has_its_reason(payload: bytes, word: str) -> None:
-    """Damaged, ambiguous, inexact, oversized: each is refused with what is wrong."""
+def test_invalid_payload_is_rejected_with_its_reason(payload: bytes, word: str) -> None:
     assert word in reason(ANY, "plant/p/state", payload)
 
 
-def test_a_device_that_cannot_be_named_has_its_reason() -> None:
-    """A topic without the level, a payload without the field, an empty name; odd characters become a dash."""
+def test_message_without_a_valid_device_name_is_rejected_with_its_reason() -> None:
     assert "has 3 levels" in reason('topic = "plant/#"\ndevice = "{3}"', "plant/p/state", b"1")
     assert "field id is None" in reason('topic = "plant/#"\ndevice = "{field:id}"', "plant/p", b'{"x":1}')
     assert "name is empty" in reason('topic = "plant/#"\ndevice = "{1}"', "plant//state", b"1")
@@ -197,8 +183,7 @@ def test_a_device_that_cannot_be_named_has_its_reason() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"null", b"{}", b'{"a":null,"b":" ","c":[],"d":NaN}', b"", b"\0", b"nan"])
-def test_a_message_in_which_nothing_is_mapped_becomes_nothing(payload: bytes) -> None:
-    """That is no error."""
+def test_message_with_nothing_mapped_gives_no_items(payload: bytes) -> None:
     assert decode(ANY, "plant/p/state", payload) == []
 
 
@@ -212,23 +197,20 @@ def test_a_message_in_which_nothing_is_mapped_becomes_nothing(payload: bytes) ->
         (b'{"a":-Infinity}', {"a": -math.inf}, {}),
     ],
 )
-def test_values_are_those_of_files_and_functions(
+def test_values_are_converted_as_for_files_and_functions(
     payload: bytes, readings: dict[str, float], texts: dict[str, str]
 ) -> None:
-    """Numbers in quotes, switches, texts, and digits that float64 cannot hold; a NaN costs only itself."""
     (item,) = decode(ANY, "plant/p/state", payload)
     assert (item.readings, dict(item.texts), item.left_out) == (readings, texts, ())
 
 
-def test_what_can_be_no_reading_costs_only_itself() -> None:
-    """It is said with the first item."""
+def test_invalid_value_is_skipped_and_the_others_are_kept() -> None:
     (item,) = decode(ANY, "plant/p/state", b'{"a":1e999,"b":2,"\\ud800":3,"' + b"n" * 129 + b'":4}')
     assert item.readings == {"b": 2}
     assert [text.split()[1] for text in item.left_out] == ["'a'", "'\\ud800'", "'" + "n" * 129 + "'"]
 
 
-def test_a_reading_is_named_by_its_topic_or_a_field() -> None:
-    """Of objects too; one without the field `value` keeps its own names."""
+def test_reading_name_comes_from_the_topic_or_a_field() -> None:
     text = 'topic = "N/+/#"\ndevice = "gx-{1}"\nreading = "{2:}"'
     assert decode(text, "N/b0/battery/1/Soc", b'{"value":87,"max":100}')[0].readings == {"battery-1-Soc": 87}
     assert decode(text, "N/b0/battery/1/Soc", b'{"value":null}') == []
@@ -237,8 +219,7 @@ def test_a_reading_is_named_by_its_topic_or_a_field() -> None:
     assert decode(text, "p", b'{"tag":"flow","val":{"l":1,"h":2}}')[0].readings == {"flow.l": 1, "flow.h": 2}
 
 
-def test_an_inner_array_is_several_messages() -> None:
-    """What one of them lacks is looked for around it."""
+def test_nested_messages_inherit_missing_fields_from_the_payload() -> None:
     text = 'topic = "p"\ndevice = "{field:node}"\nitems = "tags"\nreading = "{field:name}"\ntime = "at"'
     payload = b'{"node":"plc","at":1767319445,"tags":[{"name":"a","value":1},{"name":"b","value":2,"at":1767319446}]}'
     first, second = decode(text, "p", payload)
@@ -247,8 +228,7 @@ def test_an_inner_array_is_several_messages() -> None:
     assert [item.readings for item in decode(text, "p", b'{"node":"plc","name":"c","value":3}')] == [{"c": 3}]
 
 
-def test_devices_have_names_of_their_own_in_any_script() -> None:
-    """Where two become one all the same, that is noted."""
+def test_device_names_in_any_script_stay_distinct_or_are_reported() -> None:
     rooms = decoder('topic = "home/+"\ndevice = "{1}"')
     names = [
         "\u53a8\u623f",
@@ -263,8 +243,7 @@ def test_devices_have_names_of_their_own_in_any_script() -> None:
     assert rooms.met == {"a-b": ("a b", "a-b")}
 
 
-def test_senml_needs_no_words() -> None:
-    """Names stand in `n`; where a pack has several devices for the mapping's one, their readings are told apart."""
+def test_senml_is_recognized_without_configuration() -> None:
     text = 'topic = "senml/+"\ndevice = "{1}"'
     found = decode(text, "senml/hut", b'[{"n":"temp","u":"Cel","v":21.5},{"n":"hum","t":-5,"v":40}]')
     assert [(item.device, item.readings) for item in found] == [("hut", {"temp": 21.5}), ("hut", {"hum": 40})]
@@ -273,8 +252,8 @@ def test_senml_needs_no_words() -> None:
     assert [item.readings for item in found] == [{"a/t": 1}, {"b/t": 2}]
 
 
-def test_a_name_twice_among_thousands_is_found_at_once() -> None:
-    """Whoever may publish could otherwise keep the process busy for most of a second with each message."""
+def test_duplicate_key_among_thousands_is_found_quickly() -> None:
+    """Otherwise any publisher could keep the process busy for most of a second with each message."""
     payload = b"{" + b",".join(b'"%x":1' % number for number in range(7000)) + b',"%x":1}' % 6999
     assert f"'{6999:x}' is there twice" in reason(ANY, "plant/a/state", payload)
     comparisons = 0

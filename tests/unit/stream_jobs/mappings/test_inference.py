@@ -1,4 +1,4 @@
-"""What `edgewater mapping learn` proposes, and messages of known systems as their presets read them."""
+"""Test the proposals of `edgewater mapping learn`, and how presets decode the messages of their systems."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ AT = "1767319445"
 
 
 def read(preset: str, topic: str, payload: object) -> list[tuple[str, dict[str, float]]]:
-    """Device and readings of each item, by a preset that subscribes to that topic."""
+    """Decode a message with a preset that subscribes to its topic, and return each item's device and readings."""
     (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\npreset = "{preset}"\ntopic = "#"')
     items = Decoder(mapping, 65536).decode(topic, json.dumps(payload).encode(), RECEIVED_US)
     return [(item.device, item.readings) for item in items]
@@ -123,10 +123,9 @@ def read(preset: str, topic: str, payload: object) -> list[tuple[str, dict[str, 
         ("cloudevents", "x", {"source": "/rooms/7", "data": {"co2": 600}}, [("rooms-7", {"co2": 600})]),
     ],
 )
-def test_presets_read_messages_of_their_systems(
+def test_presets_decode_messages_of_their_systems(
     preset: str, topic: str, payload: object, expected: list[tuple[str, dict[str, float]]]
 ) -> None:
-    """Other messages than those from which learning is tested."""
     assert read(preset, topic, payload) == expected
 
 
@@ -145,8 +144,7 @@ def test_presets_read_messages_of_their_systems(
         ({"gate/east": "closed"}, {"values": {"open": 1, "closed": 0}}),
     ],
 )
-def test_topics_of_unknown_systems_get_a_mapping_of_their_own(heard: dict[str, str], keys: dict[str, object]) -> None:
-    """By levels that name things, and fields that name devices, readings and times."""
+def test_unknown_systems_get_an_explicit_mapping(heard: dict[str, str], keys: dict[str, object]) -> None:
     import tomllib
 
     proposal = propose([Heard(topic, payload.encode()) for topic, payload in heard.items()])
@@ -155,14 +153,12 @@ def test_topics_of_unknown_systems_get_a_mapping_of_their_own(heard: dict[str, s
     assert (proposal.taken, proposal.passed_over) == (len(heard), 0)
 
 
-def test_devices_that_meet_are_shown() -> None:
-    """Two groups of Tasmota with a plug each."""
+def test_proposal_reports_device_name_collisions() -> None:
     heard = [Heard(f"tele/{house}/plug/SENSOR", b'{"A":1}') for house in ("east", "west")]
     assert "both the device plug: tell them apart" in propose(heard).text
 
 
-def test_learn_reads_what_was_recorded(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """As mosquitto_sub writes it; the proposal is a settings file that `check` takes, and shows what topics become."""
+def test_learn_proposes_a_valid_config_from_a_recorded_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     recorded, config = tmp_path / "heard.txt", tmp_path / "edgewater.toml"
     recorded.write_text('zigbee2mqtt/lamp {"brightness":215}\n{"topic":"hut/\\u001b[2J","payload":21.5}\n')
     assert main(["mapping", "learn", "--from", str(recorded), "--output", str(config)]) == 0

@@ -1,4 +1,4 @@
-"""What is kept beside an offset, so that a chunk's batches get the same numbers again."""
+"""Test the plan that is committed with an offset, so that a chunk's batches get the same numbers after a crash."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MAPPING = read_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "num
 
 
 def batches(*devices: str, value: float = 1.0) -> list[Batch]:
-    """One with a reading for each name."""
+    """Return a batch with one reading for each name."""
     found = []
     for device in devices:
         collector = Collector(1)
@@ -28,14 +28,13 @@ def batches(*devices: str, value: float = 1.0) -> list[Batch]:
 
 
 def numbered(numbers: SharedEpoch, made: list[Batch]) -> list[tuple[str, int, int]]:
-    """Device, epoch and seq that each gets."""
+    """Number the batches, and return the (device, epoch, seq) of each."""
     for batch in made:
         numbers.number(batch, 0)
     return [(batch.device, batch.epoch, batch.seq) for batch in made]
 
 
-def test_another_process_gives_the_same_numbers() -> None:
-    """From the plan alone; devices that it does not name begin anew in the next epoch."""
+def test_resumed_plan_gives_the_same_numbers() -> None:
     first = SharedEpoch(lambda: 1)
     first.begin(10**15)
     numbered(first, batches("a", "b", "a", "c"))
@@ -54,8 +53,8 @@ def test_another_process_gives_the_same_numbers() -> None:
     assert numbered(second, batches("a"))[0][2] == 1
 
 
-def test_other_batches_or_another_log_are_recognised() -> None:
-    """Where the mapping was changed, or the log made anew, the old numbers would lose rows."""
+def test_digest_changes_with_the_batches_or_the_log() -> None:
+    """Reusing the old numbers for different batches would lose rows."""
     known = digest("log", batches("a", "b"))
     assert known != digest("other", batches("a", "b"))
     assert known != digest("log", batches("a", "b", value=2.0))
@@ -63,13 +62,12 @@ def test_other_batches_or_another_log_are_recognised() -> None:
 
 
 @pytest.mark.parametrize("note", ["", "by somebody", "AAAA", "é"])
-def test_a_note_of_others_is_no_plan(note: str) -> None:
-    """Whoever resets the group's offsets may write any."""
+def test_foreign_offset_metadata_is_not_a_plan(note: str) -> None:
+    """A tool that resets the group's offsets may write any metadata."""
     assert Plan.read(note) is None
 
 
-def test_a_plan_fits_beside_an_offset(seed: int) -> None:
-    """With as many devices as a chunk takes, whatever their numbers; in a new epoch with any."""
+def test_largest_plan_fits_into_offset_metadata(seed: int) -> None:
     numbers = SharedEpoch(lambda: 1)
     names = [f"device-{number}" for number in range(1500)]
     numbers.begin(10**15)

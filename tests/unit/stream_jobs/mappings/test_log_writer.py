@@ -1,4 +1,4 @@
-"""Appends of the mapping: numbers, order, failures, a log that was made anew."""
+"""Test the mapping's log writer: numbering, order, failures, a recreated log and shard moves."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ MAPPING = read_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "num
 
 
 class FakeLog:
-    """A log of 2 partitions in memory, client and producer at once; answers are given by hand."""
+    """An in-memory log with two partitions that is both client and producer. The test completes its appends."""
 
     def __init__(self) -> None:
         self.records: list[tuple[int, bytes]] = []
@@ -40,36 +40,33 @@ class FakeLog:
         self.tries = 0
 
     def connect(self, _settings: object) -> FakeLog:
-        """Client or producer."""
+        """Return this object as the client or producer."""
         self.tries += 1
         if self.down:
             raise RetryError("the log is down")
         return self
 
     def ensure_topics(self, partitions: int) -> None:
-        """They are there."""
+        """Do nothing, because the topics always exist."""
 
     def ensure_tables(self, partitions: int, producer: object) -> tuple[Table, Table]:
-        """Table 1, where there is none."""
+        """Write table 1 if there is none."""
         self.tables = self.tables or [first_table(2)]
         return self.tables[0], self.tables[-1]
 
     def all_tables(self) -> list[Table]:
-        """As written by the test."""
         return list(self.tables)
 
     def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]:
-        """Of batches; there are no checkpoints."""
+        """Read batch records. There are no checkpoints."""
         assert topic == LOG_BATCHES or start == end
         values = [value for found, value in self.records if found == partition]
         yield from (LogRecord(offset, 1, None, values[offset]) for offset in range(start, end))
 
     def topic_id(self, topic: str) -> str:
-        """As set by the test."""
         return self.topic
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]:
-        """From 0 to the end."""
         if topic == LOG_TABLES:
             return 0, len(self.tables)
         if topic == LOG_CHECKPOINTS:
@@ -77,46 +74,46 @@ class FakeLog:
         return 0, sum(1 for found, _ in self.records if found == partition)
 
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: Done) -> None:
-        """Waits for `answer` or `fail`."""
+        """Queue the append until the test calls `answer()` or `fail()`."""
         self.waiting.append((partition, bytes(value), done))
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
-        """Not needed: there is a table."""
+        """Never called, because a shard table always exists."""
         raise AssertionError
 
     def answer(self, count: int = 1000, at: int = 0) -> None:
-        """The next appends succeed."""
+        """Complete the next appends successfully."""
         for _ in range(min(count, len(self.waiting) - at)):
             partition, value, done = self.waiting.pop(at)
             self.records.append((partition, value))
             done(self.offsets(LOG_BATCHES, partition)[1] - 1, 1, None)
 
     def fail(self, error: Exception, *, stored: bool = False) -> None:
-        """The next append fails, though it may be in the log."""
+        """Fail the next append, although its record may be in the log."""
         partition, value, done = self.waiting.pop(0)
         if stored:
             self.records.append((partition, value))
         done(-1, -1, error)
 
     def close(self, timeout_s: float = 0.0) -> None:
-        """Appends under way fail, as kafka-python's do."""
+        """Fail the appends in flight, as kafka-python does."""
         waiting, self.waiting = self.waiting, []
         for _, _, done in waiting:
             done(-1, -1, RetryError("closed"))
 
     def move(self, shard: int) -> None:
-        """The table that moves a shard to the other partition; markers follow by `mark_out` and `mark_in`."""
+        """Write a table that moves a shard to the other partition. `mark_out()` and `mark_in()` write the markers."""
         owners = list(self.tables[-1].partitions)
         owners[shard] = 1 - owners[shard]
         self.tables.append(Table(1, len(self.tables) + 1, tuple(owners)))
 
     def mark_out(self, shard: int) -> None:
-        """The marker in the partition that gives the shard up by the last table."""
+        """Append the OUT marker for the last table to the shard's old partition."""
         old = self.tables[-2].partitions[shard]
         self.records.append((old, encode_marker(Kind.OUT, shard=shard, table_number=len(self.tables))))
 
     def mark_in(self, shard: int) -> None:
-        """The marker in the partition that gets it, with the state at OUT."""
+        """Append the IN marker, with the state as of OUT, to the shard's new partition."""
         old, new = (table.partitions[shard] for table in self.tables[-2:])
         dedup = PartitionDedup(old, self.tables[0].partitions)
         out = 0
@@ -131,7 +128,7 @@ class FakeLog:
         self.records.append((new, marker))
 
     def deduplicated(self) -> list[tuple[str, int]]:
-        """(device, seq) that the dedup state accepts, over both partitions."""
+        """Return the (device, seq) pairs that deduplication accepts in both partitions."""
         found = []
         for partition in range(2):
             dedup = PartitionDedup(partition, first_table(2).partitions)
@@ -144,7 +141,7 @@ class FakeLog:
 
 
 def at_once(function: Callable[..., object], *arguments: object) -> Future[object]:
-    """Instead of a thread."""
+    """Run the function immediately instead of in a thread."""
     future: Future[object] = Future()
     try:
         future.set_result(function(*arguments))
@@ -154,7 +151,7 @@ def at_once(function: Callable[..., object], *arguments: object) -> Future[objec
 
 
 class World:
-    """A log side over the fake log."""
+    """A log writer connected to the fake log."""
 
     def __init__(self) -> None:
         self.log = FakeLog()
@@ -170,17 +167,17 @@ class World:
         self.turn()
 
     def turn(self) -> None:
-        """As the service's loop."""
+        """Run one iteration as the service's loop would."""
         self.clock.advance(10)
         self.side.tick(self.clock.monotonic_s())
         self.side.send()
         self.side.settle()
-        # What was answered is done with the look that follows.
+        # Acknowledged appends are completed by the next poll of the shard tables.
         self.side.send()
         self.side.settle()
 
     def put(self, device: str) -> None:
-        """One batch of one row."""
+        """Queue a batch with one row."""
         collector = Collector(5000)
         collector.add(MAPPING, Item(device, 1, False, {"x": 1.0}, (), 10), Taken(1, 0))
         for batch in collector.take(everything=True):
@@ -189,14 +186,13 @@ class World:
 
 @pytest.fixture
 def world() -> Iterator[World]:
-    """Connected."""
+    """A connected log writer."""
     made = World()
     yield made
     made.side.close()
 
 
-def test_batches_are_numbered_for_each_device_and_done_when_the_log_has_them(world: World) -> None:
-    """1, 2, 3 ... over each device, and the dedup state accepts all."""
+def test_batches_are_numbered_per_device_and_done_when_durable(world: World) -> None:
     for device in ("a", "b", "a"):
         world.put(device)
     world.turn()
@@ -208,8 +204,7 @@ def test_batches_are_numbered_for_each_device_and_done_when_the_log_has_them(wor
 
 
 @pytest.mark.parametrize("stored", [False, True])
-def test_after_a_failed_append_everything_not_done_is_appended_again_in_order(world: World, stored: bool) -> None:
-    """Also what the log took behind the failed one, which the dedup state passed over; nothing is written twice."""
+def test_failed_append_requeues_all_pending_entries_in_order(world: World, stored: bool) -> None:
     for _ in range(3):
         world.put("a")
     world.turn()
@@ -224,8 +219,7 @@ def test_after_a_failed_append_everything_not_done_is_appended_again_in_order(wo
     assert [entry.seq for entry in world.done if isinstance(entry, Batch)] == [1, 2, 3]
 
 
-def test_while_the_log_is_down_entries_wait(world: World) -> None:
-    """They are counted, and go out when it is back."""
+def test_entries_wait_while_the_log_is_down(world: World) -> None:
     world.put("a")
     world.turn()
     world.log.down = True
@@ -242,8 +236,7 @@ def test_while_the_log_is_down_entries_wait(world: World) -> None:
     assert world.log.deduplicated() == [("a", 1), ("a", 2)]
 
 
-def test_a_log_that_is_down_is_asked_now_and_then(world: World) -> None:
-    """Not at each turn, of which there may be thousands in a second."""
+def test_reconnects_back_off_while_the_log_is_down(world: World) -> None:
     world.log.down = True
     world.side.disconnect()
     tries, now_s = world.log.tries, world.clock.monotonic_s()
@@ -255,9 +248,8 @@ def test_a_log_that_is_down_is_asked_now_and_then(world: World) -> None:
 
 
 @pytest.mark.parametrize("how", ["made anew", "shorter"])
-def test_a_log_that_forgot_records_gets_new_epochs(world: World, how: str) -> None:
-    """Otherwise the dedup state would wait for ever for seqs that were acknowledged by the old log; an alarm says
-    it."""
+def test_log_that_lost_records_causes_new_sessions_and_an_alert(world: World, how: str) -> None:
+    """Otherwise deduplication would wait forever for seqs that the old log had acknowledged."""
     world.put("a")
     world.turn()
     world.log.answer()
@@ -276,8 +268,7 @@ def test_a_log_that_forgot_records_gets_new_epochs(world: World, how: str) -> No
     assert len(world.alarms) == 1
 
 
-def test_an_error_that_needs_a_person_ends_the_process(world: World) -> None:
-    """It is raised where the loop runs."""
+def test_stop_error_of_an_append_is_raised_in_the_loop(world: World) -> None:
     world.put("a")
     world.turn()
     world.log.fail(StopError("not allowed"))
@@ -285,8 +276,7 @@ def test_an_error_that_needs_a_person_ends_the_process(world: World) -> None:
         world.turn()
 
 
-def test_silent_devices_are_closed_when_there_are_too_many(world: World) -> None:
-    """The longest silent first, never one with something under way; one that comes back gets a new epoch."""
+def test_idle_sessions_beyond_the_limit_are_closed_oldest_first(world: World) -> None:
     for device in ("a", "b", "c"):
         world.put(device)
     world.turn()
@@ -306,8 +296,7 @@ def test_silent_devices_are_closed_when_there_are_too_many(world: World) -> None
     assert len(world.numbers) == 0
 
 
-def test_a_dead_letter_goes_to_a_partition_by_its_topic_and_folds_to_nothing(world: World) -> None:
-    """It has no header; the worker makes it a row of `dead_letters`."""
+def test_dead_letter_is_partitioned_by_topic_and_ignored_by_deduplication(world: World) -> None:
     world.side.put(Letter("", "zigbee2mqtt/x", b"\x96 letter", None))
     world.turn()
     world.log.answer()
@@ -316,8 +305,7 @@ def test_a_dead_letter_goes_to_a_partition_by_its_topic_and_folds_to_nothing(wor
     assert world.log.deduplicated() == []
 
 
-def test_a_batch_goes_to_the_partition_of_its_device(world: World) -> None:
-    """The shard table says which."""
+def test_batch_goes_to_the_partition_of_its_device(world: World) -> None:
     world.put("kitchen")
     world.turn()
     assert world.log.waiting[0][0] == first_table(2).partitions[shard_of("kitchen")]
@@ -327,8 +315,7 @@ SHARD = shard_of("kitchen")
 HOME = first_table(2).partitions[SHARD]
 
 
-def test_a_moved_shard_is_waited_for_and_gone_on_with(world: World) -> None:
-    """Nothing is appended between table and IN; then the same seqs go to the new partition, each deduplicated once."""
+def test_appends_wait_for_the_in_marker_and_continue_in_the_new_partition(world: World) -> None:
     world.put("kitchen")
     world.turn()
     world.log.answer()
@@ -352,10 +339,8 @@ def test_a_moved_shard_is_waited_for_and_gone_on_with(world: World) -> None:
 
 
 @pytest.mark.parametrize("before_out", [True, False])
-def test_an_append_that_races_the_move_is_not_done_before_the_new_partition_has_it(
-    world: World, before_out: bool
-) -> None:
-    """Answered by the old partition, before OUT (then IN covers it) or after (then it is void): it lands once."""
+def test_append_that_races_a_move_is_done_only_once_the_new_partition_has_it(world: World, before_out: bool) -> None:
+    """Before OUT, the IN marker covers the append. After OUT, it is fenced and must be repeated."""
     world.put("kitchen")
     world.turn()
     world.log.move(SHARD)
@@ -374,8 +359,7 @@ def test_an_append_that_races_the_move_is_not_done_before_the_new_partition_has_
     assert len(world.done) == 1
 
 
-def test_back_again_is_a_new_place(world: World) -> None:
-    """A shard that comes back to its first partition is waited for like any other."""
+def test_shard_returning_to_its_first_partition_is_awaited_again(world: World) -> None:
     for _ in range(2):
         world.log.move(SHARD)
     world.turn()
@@ -397,8 +381,7 @@ def test_back_again_is_a_new_place(world: World) -> None:
     assert world.log.deduplicated() == [("kitchen", 1)]
 
 
-def test_a_process_that_starts_later_knows_where_the_shard_is() -> None:
-    """It looks for the IN marker before its first append."""
+def test_new_process_finds_the_in_marker_before_its_first_append() -> None:
     made = World()
     made.log.move(SHARD)
     made.log.mark_out(SHARD)
@@ -412,8 +395,7 @@ def test_a_process_that_starts_later_knows_where_the_shard_is() -> None:
     made.side.close()
 
 
-def test_an_append_next_to_what_is_known_needs_no_look(world: World) -> None:
-    """Where nobody else appends, no table is read for an answer; where somebody did, one look covers all answers."""
+def test_consecutive_offsets_need_no_poll_of_the_shard_tables(world: World) -> None:
     world.put("a")
     world.turn()
     world.log.answer()
@@ -433,8 +415,7 @@ def test_an_append_next_to_what_is_known_needs_no_look(world: World) -> None:
     assert len(world.done) == 3
 
 
-def test_a_shard_that_does_not_arrive_is_an_alarm_once(world: World) -> None:
-    """It names shard and partition, and what to do."""
+def test_stuck_shard_move_raises_one_alert(world: World) -> None:
     world.log.move(SHARD)
     world.turn()
     world.put("kitchen")
@@ -445,9 +426,7 @@ def test_a_shard_that_does_not_arrive_is_an_alarm_once(world: World) -> None:
 
 
 @pytest.mark.parametrize("number", range(30))
-def test_moves_at_random_moments_lose_and_double_nothing(seed: int, number: int) -> None:
-    """Batches, answers, failures and the three steps of moves in any order: each batch is deduplicated once, in
-    order."""
+def test_random_moves_and_failures_neither_lose_nor_duplicate_batches(seed: int, number: int) -> None:
     generator = random.Random(seed + number)
     made = World()
     put, steps = 0, ["move", "out", "in"]

@@ -1,4 +1,4 @@
-"""Which messages may be acknowledged, and which redelivered ones are recognised."""
+"""Test when MQTT messages are acknowledged, and which redeliveries are recognized."""
 
 from __future__ import annotations
 
@@ -6,19 +6,18 @@ from stream_jobs.mappings.pubacks import Acknowledgements, Taken
 
 
 def arrive(session: Acknowledgements, packet_id: int, payload: bytes = b"x", duplicate: bool = False) -> Taken | None:
-    """A QoS 1 message on topic `t`."""
+    """Register a QoS 1 message on topic `t`."""
     return session.arrived(packet_id, 1, duplicate, "t", payload)
 
 
 def taken(session: Acknowledgements, packet_id: int, payload: bytes = b"x") -> Taken:
-    """The same, when it is new."""
+    """Register a message that must be new, and return it."""
     found = arrive(session, packet_id, payload)
     assert found is not None
     return found
 
 
-def test_messages_are_acknowledged_in_the_order_in_which_they_came() -> None:
-    """One that is done earlier waits for those before it."""
+def test_messages_are_acknowledged_in_order_of_arrival() -> None:
     session = Acknowledgements()
     first, second, third = (taken(session, number) for number in (5, 6, 7))
     second.left = 0
@@ -30,8 +29,7 @@ def test_messages_are_acknowledged_in_the_order_in_which_they_came() -> None:
     assert len(session) == 0
 
 
-def test_a_message_sent_again_is_recognised_and_acknowledged_once_it_is_done() -> None:
-    """After a broken connection: same packet id, same content, marked as duplicate; also when it was done meanwhile."""
+def test_redelivered_message_is_recognized_and_acknowledged_when_durable() -> None:
     session = Acknowledgements()
     first, second = taken(session, 5, b"a"), taken(session, 6, b"b")
     first.left = 0
@@ -44,8 +42,7 @@ def test_a_message_sent_again_is_recognised_and_acknowledged_once_it_is_done() -
     assert list(session.ready()) == [6]
 
 
-def test_another_message_under_the_same_packet_id_is_taken() -> None:
-    """Other content, no duplicate mark, or a session that the broker forgot: it is a new message."""
+def test_different_message_with_the_same_packet_id_is_new() -> None:
     session = Acknowledgements()
     taken(session, 5, b"a")
     session.connected(True)
@@ -56,8 +53,7 @@ def test_another_message_under_the_same_packet_id_is_taken() -> None:
     assert arrive(session, 5, b"b", duplicate=True) is not None
 
 
-def test_qos_0_needs_no_acknowledgement() -> None:
-    """Nothing is held for it."""
+def test_qos_0_message_is_not_tracked() -> None:
     session = Acknowledgements()
     found = session.arrived(0, 0, False, "t", b"x")
     assert found is not None

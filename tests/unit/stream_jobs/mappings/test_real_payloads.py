@@ -1,4 +1,4 @@
-"""Mappings and messages as people have them: `map-*` of the shared inputs, with what they plainly say."""
+"""Test real-world mappings and messages (`map-*` in the shared inputs) against their expected readings."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ RECEIVED_US = 1_790_000_000_000_000
 
 @MISSING
 @pytest.mark.parametrize("name", sorted(name for name in EXPECTED if name.startswith("map-")))
-def test_a_mapping_as_people_write_it(name: str) -> None:
-    """Device, time, name and value of each reading; where the device is left open, only how many there are."""
+def test_real_mapping_gives_the_expected_readings(name: str) -> None:
     decoder = Decoder(load_mappings(SHARED / "files" / f"{name}.toml")[0], 65536)
     found, devices = [], set()
     for line in (SHARED / "files" / f"{name}.txt").read_text("utf-8").splitlines():
@@ -41,14 +40,15 @@ def test_a_mapping_as_people_write_it(name: str) -> None:
 
 
 def words(name: str) -> list[str]:
-    """A reading's name without the signs that join its parts."""
+    """Return a reading's name without the separators between its parts."""
     return re.sub(r"[^a-z0-9%]+", " ", name.lower()).split()
 
 
 def wrong(message: dict[str, Any], found: list[tuple[str, str, float, str]]) -> list[object]:
-    """What the message says that is not among the readings found; all that was found where it says nothing.
+    """Return the expected readings that were not decoded or, if none are expected, all that were decoded.
 
-    A name may have more in front, as `MT681.Total_in`, and a device's more around it, as `shellyplus1pm-a8032a`.
+    A reading's name may have a prefix, as in `MT681.Total_in`. A device's name may have text around it, as in
+    `shellyplus1pm-a8032a`.
     """
     if not message["want"]:
         return [*found]
@@ -66,8 +66,7 @@ def wrong(message: dict[str, Any], found: list[tuple[str, str, float, str]]) -> 
 
 
 @MISSING
-def test_what_learn_proposes_reads_messages_of_many_systems() -> None:
-    """All heard at one broker: one settings file, each message right, and none taken by two mappings."""
+def test_learned_config_decodes_many_systems_without_overlap() -> None:
     messages = [json.loads(line) for line in (SHARED / "payloads.jsonl").read_text("utf-8").splitlines()]
     heard = [Heard(message["topic"], message["payload"].encode()) for message in messages]
     decoders = [Decoder(mapping, 65536) for mapping in read_mappings(Path("m.toml"), propose(heard).text)]

@@ -1,4 +1,4 @@
-"""The mapping process without a broker: a refused subscription, no room, a topic that is no text."""
+"""Test the mapping service without a broker: subscriptions, backpressure, acknowledgements and dead letters."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from stream_jobs.mqtt_client.persistent_session import Arrival, PersistentConnec
 
 @pytest.fixture
 def service(tmp_path: Path) -> Iterator[MappingService]:
-    """Not connected to anything, and it does not try."""
+    """A service that is not connected and does not try to connect."""
     mappings = read_mappings(Path("m.toml"), '[[mappings]]\nname = "numbers"\npreset = "number"')
     made = MappingService(MappingSettings(run_dir=str(tmp_path), in_flight_bytes_max=1 << 20), mappings)
     for session in made._sessions:
@@ -29,8 +29,7 @@ def service(tmp_path: Path) -> Iterator[MappingService]:
     made._log_writer.close()
 
 
-def test_a_refused_subscription_is_an_alarm_once(service: MappingService, tmp_path: Path) -> None:
-    """It names the mapping, the topic and the client id to allow."""
+def test_rejected_subscription_raises_one_alert(service: MappingService, tmp_path: Path) -> None:
     connection = service._sessions[0].connection
     connection._asked[1] = ["sensors/#"]
     connection._on_subscribe(connection._client, None, 1, [SimpleNamespace(value=0x80)], None)  # type: ignore[list-item]
@@ -45,8 +44,7 @@ def test_a_refused_subscription_is_an_alarm_once(service: MappingService, tmp_pa
     assert "edgewater-mapping-numbers" in found["alarms"][0]["text"]
 
 
-def test_a_full_process_says_that_there_is_no_room(service: MappingService) -> None:
-    """While the log is away rows add up; at `in_flight_bytes_max` MQTT is read no more."""
+def test_service_reports_no_capacity_at_the_in_flight_limit(service: MappingService) -> None:
     payload = ("[" + ",".join(["1.5"] * 1000) + "]").encode()
     taken = 1
     while service._receive(service._sessions[0], Arrival("sensors/a/v", payload, taken, 1, False, False)):
@@ -58,8 +56,7 @@ def test_a_full_process_says_that_there_is_no_room(service: MappingService) -> N
     assert len(service._sessions[0].acknowledgements) == taken
 
 
-def test_a_topic_that_is_no_text_and_a_retained_one_of_a_kept_session() -> None:
-    """The first is passed on with its bytes escaped; the second was taken before and is only acknowledged."""
+def test_non_utf8_topic_is_escaped_and_retained_message_of_a_resumed_session_is_skipped() -> None:
     arrived: list[Arrival] = []
     acknowledged: list[int] = []
 
@@ -81,8 +78,8 @@ def test_a_topic_that_is_no_text_and_a_retained_one_of_a_kept_session() -> None:
     assert (len(arrived), acknowledged) == (1, [7])
 
 
-def test_a_session_that_the_broker_has_kept_needs_no_new_subscription() -> None:
-    """It stands at once: asked again, the broker would send every retained message once more."""
+def test_resumed_session_does_not_subscribe_again() -> None:
+    """A second SUBSCRIBE would make the broker resend every retained message."""
     told: list[bool] = []
     connection = PersistentConnection("mqtt://127.0.0.1:1", "c", ["#"], lambda _arrival: True, told.append)
     connection._was_subscribed = True
@@ -91,8 +88,7 @@ def test_a_session_that_the_broker_has_kept_needs_no_new_subscription() -> None:
     assert (connection.connected, told) == (True, [True])
 
 
-def test_memory_is_counted_for_messages_and_rows_and_given_back(service: MappingService) -> None:
-    """What waits to be collected, then to be appended; nothing is left over."""
+def test_memory_for_messages_and_rows_is_counted_and_released(service: MappingService) -> None:
     session = service._sessions[0]
     for number in range(1, 11):
         service._receive(session, Arrival("sensors/a/v", b"1.5", number, 1, False, False))
@@ -103,8 +99,7 @@ def test_memory_is_counted_for_messages_and_rows_and_given_back(service: Mapping
     assert service._log_writer.entries == 1
 
 
-def test_a_message_that_becomes_nothing_is_acknowledged_at_once(service: MappingService) -> None:
-    """One that cannot be read waits for its dead letter."""
+def test_ignored_message_is_acknowledged_at_once_but_a_dead_letter_waits(service: MappingService) -> None:
     session = service._sessions[0]
     service._receive(session, Arrival("sensors/a/v", b"null", 1, 1, False, False))
     assert list(session.acknowledgements.ready()) == [1]
@@ -113,8 +108,7 @@ def test_a_message_that_becomes_nothing_is_acknowledged_at_once(service: Mapping
     assert (session.counts.ignored, session.counts.dead_letters, service._log_writer.entries) == (1, 1, 1)
 
 
-def test_a_flood_of_nonsense_is_counted_and_bounded(service: MappingService) -> None:
-    """As in the bridge: at most RATE_MAX dead letters a second, the rest is acknowledged and counted, one alarm."""
+def test_dead_letter_flood_is_rate_limited_and_counted(service: MappingService) -> None:
     session = service._sessions[0]
     session.intake._dead_letters._clock = ManualClock()
     for number in range(1, RATE_MAX + 501):

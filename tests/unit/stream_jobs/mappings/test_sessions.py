@@ -1,4 +1,4 @@
-"""The producer sessions of the mapping, and what becomes of their batches in a worker."""
+"""Test the mapping's shared producer sessions, and how a worker handles their multi-device batches."""
 
 from __future__ import annotations
 
@@ -33,13 +33,12 @@ DEVICES = [f"sensor-{number}" for number in range(300)]
 
 
 def moved(table: Table, shards: set[int]) -> Table:
-    """The next table, by which these shards are in partition 0."""
+    """Return the next shard table, which moves these shards to partition 0."""
     owners = [0 if shard in shards else owner for shard, owner in enumerate(table.partitions)]
     return Table(1, table.number + 1, tuple(owners))
 
 
-def test_a_partition_has_one_session_whose_name_belongs_there() -> None:
-    """Each device's rows go to the partition of its shard, also after shards have moved."""
+def test_each_partition_has_one_producer_name_that_hashes_to_it() -> None:
     first = first_table(4)
     sessions = Sessions("mapping")
     before_connection = sessions.of("sensor-1")
@@ -55,7 +54,7 @@ def test_a_partition_has_one_session_whose_name_belongs_there() -> None:
 
 
 def shared(values: dict[str, float], *, seq: int = 1, device: str = "mapping.m.0", column: str = "device") -> bytes:
-    """A message with a reading of each device."""
+    """Return a multi-device message with one reading for each device."""
     body = encode_columns(
         [
             timestamps("ts", [1_790_000_000_000_000] * len(values)),
@@ -67,8 +66,7 @@ def shared(values: dict[str, float], *, seq: int = 1, device: str = "mapping.m.0
     return encode_batch(body, device=device, epoch=epoch(), seq=seq, rows=len(values), stream="readings", shared=True)
 
 
-def test_rows_are_their_devices_beside_batches_of_one() -> None:
-    """One table of a batch of several devices and another of one device has each row's own."""
+def test_rows_keep_their_devices_when_shared_and_single_batches_are_combined() -> None:
     batches: list[Batch] = []
     for message in (shared({"a": 1.0, "b": 2.0}), readings_message("c", 1, rows=2)):
         header, body = decode_header(message)
@@ -79,15 +77,13 @@ def test_rows_are_their_devices_beside_batches_of_one() -> None:
     assert table["row"].to_pylist() == [0, 1, 0, 1]
 
 
-def test_who_does_not_say_whose_its_rows_are_is_refused() -> None:
-    """The version says that there is a column with the devices."""
+def test_shared_batch_without_a_device_column_is_rejected() -> None:
     header, body = decode_header(shared({"a": 1.0}, column="other"))
     with pytest.raises(DecodeError, match="does not say whose"):
         batch_of(header, decode_columns(header, body), 1)
 
 
-def test_a_step_that_fails_for_one_device_puts_that_one_aside() -> None:
-    """The others' rows are written once; the letter is a message of the device's own rows."""
+def test_step_failing_for_one_device_dead_letters_only_its_rows() -> None:
     job = Job("careful")
 
     @job.step(stream="readings", table="halves")
@@ -107,16 +103,14 @@ def test_a_step_that_fails_for_one_device_puts_that_one_aside() -> None:
     assert (result.rows, result.failures["halves"][0]) == (2, 1)
 
 
-def test_the_default_job_writes_them_to_readings() -> None:
-    """As it does those of one device."""
+def test_default_job_writes_shared_batches_to_readings() -> None:
     message = shared({"a": 1.0, "b": 2.0})
     result = run_step(default_job, {0: PartitionDedup(0, ALL_MINE)}, {0: [Record(0, 0, 1, message)]}, Phases())
     assert result.appends["readings"]["device"].to_pylist() == ["a", "b"]
     assert result.rows == 2
 
 
-def test_long_names_of_many_devices_fit_into_a_message() -> None:
-    """They count for when a batch is full."""
+def test_long_device_names_count_towards_the_batch_size() -> None:
     mapping = read_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "number"')[0]
     collector = Collector(60_000, lambda _device: "mapping.m.0")
     names = random.Random(1)

@@ -1,4 +1,4 @@
-"""Patterns that match topics, and templates that cut names out of them."""
+"""Test topic patterns and name templates."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ from stream_jobs.mappings.topic_patterns import Template, matches
         ("#/set", "a/reset", False), ("+/+/#/v", "a/b/v", True), ("+/+/#/v", "a/v", False), ("a.b", "axb", False),
     ],
 )  # fmt: skip
-def test_patterns(pattern: str, topic: str, found: bool) -> None:
-    """As MQTT has it, with # in front as ours."""
+def test_patterns_match_as_in_mqtt_and_allow_a_leading_hash(pattern: str, topic: str, found: bool) -> None:
     assert matches(pattern, topic) is found
 
 
@@ -26,13 +25,11 @@ def test_patterns(pattern: str, topic: str, found: bool) -> None:
     ("template", "name"),
     [("{1}", "b"), ("{-1}", "c"), ("{1:}", "b-c"), ("{:-1}", "a-b"), ("{0}_{field:x.y}", "a_7"), ("fixed", "fixed")],
 )
-def test_templates(template: str, name: str) -> None:
-    """Levels from the front and the end, several levels, fields, and plain text."""
+def test_templates_fill_in_levels_fields_and_text(template: str, name: str) -> None:
     assert Template(template).fill("a/b/c", {"x.y": 7}.get) == name
 
 
 @pytest.mark.parametrize("text", ["", "{}", "{-}", "{x}", "{1:2:3}", "{field:}", "{", "}", "{{1}}", "x" * 257])
-def test_what_is_no_template(text: str) -> None:
-    """Each is refused with what may be written."""
+def test_invalid_template_is_rejected(text: str) -> None:
     with pytest.raises(RejectError, match="template"):
         Template(text)

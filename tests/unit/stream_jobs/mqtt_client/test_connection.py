@@ -1,4 +1,4 @@
-"""The bridge's MQTT connection against a broker of a few lines: pieces, no room, the end, and what is no MQTT."""
+"""Test the MQTT connection against a minimal fake broker: partial reads, backpressure, disconnects, invalid data."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ CONNACK = b"\x20\x02\x00\x00"
 
 
 def publish(number: int) -> bytes:
-    """`number` as the payload and the packet id, topic `t`, QoS 1."""
+    """Return a QoS 1 PUBLISH to topic `t`, with `number` as its payload and packet id."""
     return b"\x32\x06\x00\x01t" + number.to_bytes(2) + bytes([number])
 
 
 class Broker:
-    """Its one client is the connection under test; `socket` is the broker's end."""
+    """A fake broker whose only client is the connection under test. `socket` is the broker's end."""
 
     def __init__(self, room: int = 1 << 20) -> None:
         self._server = socket.create_server(("127.0.0.1", 0))
@@ -40,7 +40,7 @@ class Broker:
         return len(self.received) < self.room
 
     def connect(self) -> None:
-        """CONNECT, SUBSCRIBE, and their answers."""
+        """Accept the client's CONNECT and SUBSCRIBE."""
         self.connection.tick(math.inf)
         until(lambda: self.connection.tick(math.inf) or self.connection.fileno() >= 0, what="the socket to be made")
         self.socket, _ = self._server.accept()
@@ -54,7 +54,7 @@ class Broker:
         assert self.connection.connected
 
     def turn(self, messages_max: int = 128) -> int:
-        """Wait for bytes unless some are left, and read."""
+        """Wait for data unless some is buffered, then let the connection read."""
         if not self.connection.unread:
             assert select.select([self.connection.fileno()], [], [], DEADLINE_S)[0]
         found = self.connection.read(messages_max)
@@ -63,7 +63,7 @@ class Broker:
         return found
 
     def close(self) -> None:
-        """Both ends."""
+        """Close both ends."""
         self.connection.close()
         self.socket.close()
         self._server.close()
@@ -71,7 +71,7 @@ class Broker:
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    """A connected one."""
+    """A fake broker with a connected client."""
     made = Broker()
     made.connect()
     with contextlib.closing(made):
@@ -79,14 +79,13 @@ def broker() -> Iterator[Broker]:
 
 
 def acknowledged(broker: Broker, count: int) -> list[int]:
-    """The packet ids of the next so many PUBACKs."""
+    """Read this many PUBACKs and return their packet ids."""
     found = broker.socket.recv(4 * count, socket.MSG_WAITALL)
     assert found[::4] == b"\x40" * count
     return [int.from_bytes(found[at + 2 : at + 4]) for at in range(0, len(found), 4)]
 
 
-def test_messages_in_one_piece_and_in_single_bytes(broker: Broker) -> None:
-    """Each is handed over once, in order, and acknowledged; half a message waits without keeping anybody busy."""
+def test_messages_are_delivered_once_and_in_order_however_the_bytes_arrive(broker: Broker) -> None:
     broker.socket.sendall(publish(1) + b"\xd0\x00" + publish(2) + publish(3)[:-1])
     assert broker.turn() == 2
     assert not broker.connection.unread
@@ -97,8 +96,7 @@ def test_messages_in_one_piece_and_in_single_bytes(broker: Broker) -> None:
     assert acknowledged(broker, 1) == [3]
 
 
-def test_the_brokers_receive_maximum_is_kept(broker: Broker) -> None:
-    """More answers than it takes at once wait for their turn."""
+def test_publishes_respect_the_brokers_receive_maximum(broker: Broker) -> None:
     broker.connection._client.keep_to(3)
     for number in range(10):
         assert broker.connection.publish("a", bytes([number]))
@@ -108,8 +106,7 @@ def test_the_brokers_receive_maximum_is_kept(broker: Broker) -> None:
     assert (sent.count(b"\x32\x06\x00\x01a"), sent[-1]) == (3, 2)
 
 
-def test_a_turn_has_its_limit_and_the_rest_comes_in_the_next(broker: Broker) -> None:
-    """What was taken from the socket but not handed over is said to be unread."""
+def test_read_stops_at_its_limit_and_reports_unread_messages(broker: Broker) -> None:
     broker.socket.sendall(b"".join(publish(number) for number in range(10)))
     until(lambda: len(select.select([broker.connection.fileno()], [], [], 0)[0]) == 1, what="bytes")
     turns = [broker.turn(4)]
@@ -120,8 +117,7 @@ def test_a_turn_has_its_limit_and_the_rest_comes_in_the_next(broker: Broker) -> 
     assert acknowledged(broker, 10) == list(range(10))
 
 
-def test_a_receiver_without_room_gets_nothing_more(broker: Broker) -> None:
-    """Until it is asked again."""
+def test_read_stops_when_the_receiver_is_full(broker: Broker) -> None:
     broker.room = 2
     broker.socket.sendall(b"".join(publish(number) for number in range(5)))
     broker.turn()
@@ -133,8 +129,8 @@ def test_a_receiver_without_room_gets_nothing_more(broker: Broker) -> None:
     assert broker.received == [0, 1, 2, 3, 4]
 
 
-def test_an_acknowledgement_among_the_messages_takes_none_of_them(broker: Broker) -> None:
-    """While many publications of our own wait for theirs, paho would read that many packets at once."""
+def test_puback_between_messages_does_not_swallow_any(broker: Broker) -> None:
+    """With many publishes in flight, paho would read that many packets at once."""
     for _ in range(5):
         assert broker.connection.publish("ack", b"x")
     broker.socket.sendall(b"\x40\x02\x00\x02" + b"".join(publish(number) for number in range(5)))
@@ -142,8 +138,7 @@ def test_an_acknowledgement_among_the_messages_takes_none_of_them(broker: Broker
     assert broker.received == [0, 1, 2, 3, 4]
 
 
-def test_the_end_of_the_connection_is_seen_and_half_a_message_is_forgotten(broker: Broker) -> None:
-    """The next connection begins with its own bytes."""
+def test_disconnect_is_detected_and_discards_a_partial_message(broker: Broker) -> None:
     broker.socket.sendall(publish(1)[:3])
     broker.turn()
     broker.socket.close()
@@ -156,8 +151,7 @@ def test_the_end_of_the_connection_is_seen_and_half_a_message_is_forgotten(broke
     assert broker.received == [2]
 
 
-def test_what_is_no_mqtt_ends_the_connection(broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
-    """With a warning that says so; what came before it is handed over."""
+def test_invalid_data_closes_the_connection_with_a_warning(broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
     broker.socket.sendall(publish(1) + b"\x30\xff\xff\xff\xff\x01")
     broker.turn()
     assert broker.received == [1]
@@ -166,8 +160,8 @@ def test_what_is_no_mqtt_ends_the_connection(broker: Broker, caplog: pytest.LogC
     assert "not MQTT 3.1.1" in caplog.text
 
 
-def test_nothing_unread_is_left_when_the_connection_is_given_up(broker: Broker) -> None:
-    """Else the loop would never sleep again."""
+def test_aborting_the_connection_clears_the_unread_flag(broker: Broker) -> None:
+    """Otherwise the event loop would never sleep again."""
     broker.socket.sendall(publish(1) + publish(2))
     broker.turn(1)
     broker.connection.give_up()
@@ -175,8 +169,7 @@ def test_nothing_unread_is_left_when_the_connection_is_given_up(broker: Broker) 
     assert broker.connection.fileno() == -1
 
 
-def test_a_socket_that_nobody_wants_is_closed_when_it_was_made_before() -> None:
-    """The attempt had ended when it was abandoned."""
+def test_abandoning_a_finished_connect_attempt_closes_its_socket() -> None:
 
     class Client:
         prepared: socket.socket | None = None

@@ -1,4 +1,4 @@
-"""What is set for a connection reaches the system or library that does it."""
+"""Test that connection options reach the operating system and paho."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from edgewater.system import listen_addresses
 from stream_jobs.mqtt_client.paho_client import PUBLISHES_MAX, PahoClient
 
 
-def test_the_system_looks_for_dead_peers() -> None:
-    """In time for devices on mobile networks, whose connections end without a word."""
+def test_tcp_keepalive_is_enabled() -> None:
+    """Connections of devices on mobile networks often end without notice."""
     wanted = {
         socket.TCP_KEEPIDLE: listen_addresses.KEEPALIVE_AFTER_S,
         socket.TCP_KEEPINTVL: listen_addresses.KEEPALIVE_EVERY_S,
@@ -21,7 +21,7 @@ def test_the_system_looks_for_dead_peers() -> None:
         assert {name: connection.getsockopt(socket.IPPROTO_TCP, name) for name in wanted} == wanted
 
 
-def test_the_bridges_client_bounds_what_is_under_way() -> None:
-    """Paho would have 20 messages under way, and any number wait."""
+def test_client_limits_its_in_flight_and_queued_messages() -> None:
+    """By default, paho allows 20 messages in flight and queues any number."""
     client = PahoClient("bridge", version="3.1.1", persistent=False)
     assert (client.max_inflight_messages, client.max_queued_messages) == (PUBLISHES_MAX, PUBLISHES_MAX)

@@ -1,4 +1,4 @@
-"""What the bridge knows of devices: bounded, the troubled first, never more than a status file takes."""
+"""Test device presence tracking: eviction, the order and size of the status, and silence detection."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ def _report(*, batches: int = 0, size: int = 0, problem: str = "") -> Report:
     return make_report(time_us=1, backlog_batches=batches, backlog_bytes=size, rows_dropped=0, problem=problem)
 
 
-def test_the_longest_unheard_is_forgotten() -> None:
-    """Three devices where two have room: the one that was heard again stays, with its counts."""
+def test_least_recently_seen_device_is_evicted() -> None:
     devices = Devices(2)
     devices.batch("a", 1, 10, 1)
     devices.report("b", 2, _report(batches=1))
@@ -31,8 +30,7 @@ def test_the_longest_unheard_is_forgotten() -> None:
     assert shown["devices"][1] | {"rows": 15, "last_seq": 2, "seen_at": 3e-6} == shown["devices"][1]
 
 
-def test_problems_come_first_then_backlogs_then_the_last_heard() -> None:
-    """In that order, and the counts are of all."""
+def test_status_lists_problems_then_backlogs_then_recent_devices() -> None:
     devices = Devices(100)
     devices.report("small", 1, _report(batches=1, size=10))
     devices.report("big", 2, _report(batches=9, size=900))
@@ -47,8 +45,8 @@ def test_problems_come_first_then_backlogs_then_the_last_heard() -> None:
     assert devices.fields()["with_backlog"] == 1
 
 
-def test_a_thousand_devices_with_the_longest_problems_fit_a_status_file(tmp_path: Path) -> None:
-    """The worst texts (each character is twelve in JSON) are cut off, not refused; plain ones are SHOWN_MAX."""
+def test_status_of_a_thousand_devices_with_long_problems_fits_the_file(tmp_path: Path) -> None:
+    """In the worst case, each character of a problem takes twelve in JSON."""
     devices = Devices(5000)
     for number in range(1000):
         problem = "\N{GRINNING FACE}" * PROBLEM_CHARACTERS_MAX
@@ -68,8 +66,7 @@ def test_a_thousand_devices_with_the_longest_problems_fit_a_status_file(tmp_path
     assert len(found["devices"]) == SHOWN_MAX
 
 
-def test_a_report_is_noted_and_one_of_another_version_is_no_dead_letter() -> None:
-    """Rows count once, a duplicate only says that the device is there; nothing of a report enters the log."""
+def test_report_is_recorded_and_an_undecodable_one_is_not_a_dead_letter() -> None:
     world = World(1, bridges=1, devices=1)
     world.turn(0)
     world.turn(0)
@@ -90,8 +87,7 @@ def test_a_report_is_noted_and_one_of_another_version_is_no_dead_letter() -> Non
     assert bridge._tally.appended == 1
 
 
-def test_counts_are_those_of_all_known_devices_whatever_happens(seed: int) -> None:
-    """Reports come and go, devices are forgotten: the running counts equal those over each device's last report."""
+def test_running_totals_match_the_last_reports_of_all_tracked_devices(seed: int) -> None:
     generator = random.Random(seed)
     devices, model = Devices(20), dict[str, Report | None]()
     for at in range(3000):
@@ -126,8 +122,7 @@ def _silent(devices: Devices, now_us: int) -> list[str]:
     return found
 
 
-def test_a_device_is_silent_after_four_of_its_own_intervals() -> None:
-    """A thermometer of every minute and one of every hour, each by its own measure; shown first, until they come."""
+def test_device_is_silent_after_four_of_its_own_intervals() -> None:
     devices = Devices(100)
     for minute in range(601):
         devices.heard("quick", minute * _MINUTE_US)
@@ -147,8 +142,7 @@ def test_a_device_is_silent_after_four_of_its_own_intervals() -> None:
     assert _silent(devices, end_us + 9 * 24 * 60 * _MINUTE_US) == []
 
 
-def test_a_door_may_be_quiet_for_a_night() -> None:
-    """What sends when something happens has no interval by which a silence tells anything."""
+def test_event_driven_device_is_silent_only_after_a_day() -> None:
     devices, at_us = Devices(100), 0
     for gap_s in (2, 300, 3, 1200, 2, 40, 5, 900, 2, 3000, 4):
         at_us += gap_s * 1_000_000
@@ -157,8 +151,7 @@ def test_a_door_may_be_quiet_for_a_night() -> None:
     assert _silent(devices, at_us + 25 * 60 * _MINUTE_US) == ["door"]
 
 
-def test_an_agent_that_has_said_that_it_ends_is_not_silent() -> None:
-    """One that is cut off is, after four of its reports; a file that was brought in at once is not."""
+def test_agent_that_reported_a_clean_shutdown_is_not_silent() -> None:
     devices = Devices(100)
     devices.report("cut", 1, _report())
     devices.report("ended", 1, _report())
@@ -173,8 +166,7 @@ def test_an_agent_that_has_said_that_it_ends_is_not_silent() -> None:
     assert _silent(devices, 43_000_000) == []
 
 
-def test_whoever_is_forgotten_is_not_silent() -> None:
-    """Nor is the one of its name that comes later."""
+def test_evicted_device_is_not_reported_as_silent() -> None:
     devices = Devices(1)
     devices.report("a", 1, _report())
     devices.heard("b", 2)
@@ -182,8 +174,7 @@ def test_whoever_is_forgotten_is_not_silent() -> None:
     assert _silent(devices, _MINUTE_US) == []
 
 
-def test_a_device_that_was_sending_before_a_restart_is_missed() -> None:
-    """A process goes on with the status of the one before: whoever does not come back is silent, counted from then."""
+def test_device_that_does_not_return_after_a_restart_becomes_silent() -> None:
     before = Devices(100)
     for minute in range(10):
         before.heard("meter", minute * _MINUTE_US)

@@ -1,4 +1,4 @@
-"""Plans for shards: about 1/n move when partitions are added, and few moves even a skewed fleet out."""
+"""Test adding partitions, sampling the load of shards, and planning a rebalance."""
 
 from __future__ import annotations
 
@@ -19,8 +19,7 @@ from tests.kit.worker_world import MemoryLog, readings_message
 
 
 @pytest.mark.parametrize(("before", "after"), [(1, 2), (2, 3), (3, 4), (4, 6), (8, 9), (16, 20), (100, 101)])
-def test_about_one_in_n_shards_moves_to_added_partitions(before: int, after: int) -> None:
-    """Only to new partitions, and their part of all, within what a ring of 128 points a member scatters."""
+def test_adding_partitions_moves_about_one_nth_of_the_shards(before: int, after: int) -> None:
     table = first_table(before)
     new = spread(table, after, before)
     moved = [(a, b) for a, b in zip(table.partitions, new.partitions, strict=True) if a != b]
@@ -31,16 +30,14 @@ def test_about_one_in_n_shards_moves_to_added_partitions(before: int, after: int
     assert new.number == 2
 
 
-def test_a_table_that_people_changed_stays_as_it_is_elsewhere() -> None:
-    """Adding a partition moves no shard between old ones, though `move` or `balance` put them against the ring."""
+def test_adding_a_partition_preserves_manual_placements() -> None:
     changed = following(first_table(3), [0] * limits.SHARDS)
     new = spread(changed, 4, 3)
     assert set(new.partitions) == {0, 3}
     assert new.number == 3
 
 
-def test_of_two_tables_with_one_number_the_first_counts() -> None:
-    """And what comes after is numbered on from it."""
+def test_first_of_two_tables_with_the_same_number_wins() -> None:
     one = first_table(2)
     two, other = following(one, [0] * limits.SHARDS), following(one, [1] * limits.SHARDS)
     three = following(two, [1] * limits.SHARDS)
@@ -50,8 +47,7 @@ def test_of_two_tables_with_one_number_the_first_counts() -> None:
 
 @settings(max_examples=15)
 @given(seed=st.integers(0, 2**32), count=st.integers(2, 12))
-def test_a_skewed_fleet_is_evened_out_with_few_moves(seed: int, count: int) -> None:
-    """Loads like a power law over all shards in one partition: the heaviest ends near its part."""
+def test_skewed_load_is_balanced_with_few_moves(seed: int, count: int) -> None:
     generator = random.Random(seed)
     loads = {shard: generator.paretovariate(1.5) for shard in range(limits.SHARDS)}
     heaviest = max(loads.values())
@@ -63,8 +59,7 @@ def test_a_skewed_fleet_is_evened_out_with_few_moves(seed: int, count: int) -> N
     assert moved <= limits.SHARDS * (count - 1) / count + 1
 
 
-def test_an_even_fleet_is_left_alone_and_a_hot_shard_moves_alone() -> None:
-    """Nothing moves below the bound; above it the fewest."""
+def test_even_load_moves_nothing_and_a_hot_shard_needs_one_move() -> None:
     even = [shard % 4 for shard in range(limits.SHARDS)]
     assert balanced(even, dict.fromkeys(range(limits.SHARDS), 5.0), [1.0] * 4).partitions == tuple(even)
     loads = dict.fromkeys(range(limits.SHARDS), 1.0) | {0: 12.0, 4: 12.0}
@@ -73,8 +68,7 @@ def test_an_even_fleet_is_left_alone_and_a_hot_shard_moves_alone() -> None:
     assert (round(plan.ratio_before, 2), round(plan.ratio_after, 2)) == (1.24, 1.09)
 
 
-def test_weights_give_partitions_their_part() -> None:
-    """A partition of weight 2 gets twice as much, one of weight 0 nothing."""
+def test_partitions_get_load_in_proportion_to_their_weights() -> None:
     loads = dict.fromkeys(range(limits.SHARDS), 1.0)
     plan = balanced([shard % 4 for shard in range(limits.SHARDS)], loads, [1.0, 1.0, 2.0, 0.0])
     counts = [plan.partitions.count(partition) for partition in range(4)]
@@ -85,21 +79,18 @@ def test_weights_give_partitions_their_part() -> None:
 
 
 @pytest.mark.parametrize("weights", [[], [0.0, 0.0], [-1.0, 2.0], [float("nan"), 1.0]])
-def test_weights_that_share_nothing_out(weights: list[float]) -> None:
-    """They are refused, with the values."""
+def test_invalid_weights_are_rejected(weights: list[float]) -> None:
     with pytest.raises(RejectError, match="partition weights are"):
         balanced([0], {0: 1.0}, weights)
 
 
-def test_rates_are_over_the_time_since_the_first_sampled_record() -> None:
-    """A partition that has been quiet for long weighs less than one that wrote the same just now."""
+def test_rates_use_the_time_since_the_first_sampled_record() -> None:
     found = rates([Sample({1: 1000}, 0, 0), Sample({2: 1000}, 9_000, 10_000), Sample({1: 500}, 9_000, 10_000)])
     assert found == {1: 100.0 + 500.0, 2: 1000.0}
     assert rates([]) == {}
 
 
-def test_the_last_records_are_sampled() -> None:
-    """Batches count for their device's shard; what has no header for none."""
+def test_sample_counts_batches_by_shard_and_ignores_dead_letters() -> None:
 
     class Log(MemoryLog):
         def read(self, topic: str, partition: int, start: int, end: int):  # type: ignore[no-untyped-def]
@@ -116,8 +107,7 @@ def test_the_last_records_are_sampled() -> None:
     assert sampled(log, 1) is None
 
 
-def test_shards_are_shown_as_people_write_them() -> None:
-    """Ranges and single ones."""
+def test_shards_are_formatted_as_ranges() -> None:
     assert shown_shards([0, 1, 2, 3, 7, 255]) == "0-3,7,255"
     assert shown_shards([]) == "-"
     assert shown_shards(range(256)) == "0-255"
