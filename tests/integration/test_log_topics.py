@@ -168,7 +168,9 @@ def test_missing_rights_are_named(rights: tuple[str, Any], tmp_path: Path) -> No
             )
             ended = run(command)
             assert ended.returncode == 1
-            assert f"not authorized to Write log topic {LOG_BATCHES}; grant it: kafka-acls" in ended.stderr, ended.stderr
+            assert f"not authorized to Write log topic {LOG_BATCHES}; grant it: kafka-acls" in ended.stderr, (
+                ended.stderr
+            )
         client.ensure_topics(1)
     with closing(LogProducer(servers)) as producer:
         assert producer.append_now(LOG_BATCHES, 0, None, b"x") == 0
