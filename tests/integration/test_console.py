@@ -119,7 +119,7 @@ def test_an_alarm_is_confirmed_and_a_device_gets_a_name(console: str, tmp_path: 
         browser.open(f"{console}/alarms.html", width=1440, height=900)
         browser.until("document.querySelector('#list .a')?.textContent.includes('<b>1</b> 71.5, above 70')")
         browser.value("document.querySelector('#list button').click()")
-        browser.until("document.querySelector('#title').textContent === 'All alarms are confirmed'")
+        browser.until("document.querySelector('#title').textContent === 'All alarms are acknowledged'")
         browser.open(f"{console}/device.html?id=cellar", width=1440, height=900)
         browser.until("document.querySelector('#register button') !== null")
         typed = "$('#register input').value = 'Keller'; $('#register [placeholder]').value = '{}';"

@@ -85,7 +85,7 @@ def test_the_first_line_says_how_it_is(browser: Browser, tmp_path: Path, monkeyp
         for size, theme in ((PHONE, "dark"), (DESK, "light")):
             shown(browser, f"{stack.url}/", "#well", "All is well", size, theme)
         stack.devices[1] = stack.device("attic", silent=True)
-        browser.until("document.querySelector('#well').textContent === '1 thing needs a look'")
+        browser.until("document.querySelector('#well').textContent === '1 problem needs attention'")
         assert browser.value("document.querySelector('#needs a').textContent") == "device attic is silent"
         stack.writes = False
         monkeypatch.setattr(reader, "_free_bytes", lambda _: 0)
@@ -93,7 +93,7 @@ def test_the_first_line_says_how_it_is(browser: Browser, tmp_path: Path, monkeyp
         shown(browser, f"{stack.url}/", "#needs", "free some space", PHONE)
         stack.end()
         browser.until("document.querySelector('#away')?.textContent.startsWith('No connection since ')")
-        assert browser.value("document.querySelector('#well').textContent") == "Nobody knows whether all is well"
+        assert browser.value("document.querySelector('#well').textContent") == "Status unknown"
         browser.open("about:blank", width=390, height=844)  # else it goes on asking during the next test
 
 
@@ -138,11 +138,11 @@ def test_ten_thousand_devices_with_ugly_names_fit(browser: Browser, tmp_path: Pa
         stack.write()
         lines = "&".join(f"d={quote(name)}&r=pressure" for name in UGLY)
         for size in (PHONE, DESK):
-            shown(browser, f"{stack.url}/", "#sum", "12 of 10,000 devices need a look", size)
+            shown(browser, f"{stack.url}/", "#sum", "12 of 10,000 devices need attention", size)
             shown(browser, f"{stack.url}/devices.html", "#list", "alert(1)", size)
             shown(browser, f"{stack.url}/device.html?id={quote(UGLY[4])}", "#readings", "<b>temperature</b>", size)
             shown(browser, f"{stack.url}/charts.html?{lines}&last=3600", "#plots", "pressure", size)
-            shown(browser, f"{stack.url}/ask.html?sql=FROM%20readings", "h1", "Ask", size)
+            shown(browser, f"{stack.url}/ask.html?sql=FROM%20readings", "h1", "SQL", size)
         browser.ask("Input.dispatchKeyEvent", type="keyDown", key="k", modifiers=2)
         browser.ask("Input.insertText", text="machine-00777")
         browser.until("document.querySelector('#found [aria-selected=true]')?.textContent.startsWith('machine-00777')")

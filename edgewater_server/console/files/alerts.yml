@@ -9,23 +9,23 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Edgewater on {{ $labels.instance }} does not answer"
-          description: "Its console gives no metrics. Look there: edgewater status"
+          summary: "Edgewater on {{ $labels.instance }} is not responding"
+          description: "The console returns no metrics. On that machine, run: edgewater status"
 
       - alert: EdgewaterPartDown
         expr: sum by (instance, part) (edgewater_parts{state=~"down|stale"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.part }} on {{ $labels.instance }} does not run"
-          description: "Its log says why: edgewater logs {{ $labels.part }}"
+          summary: "{{ $labels.part }} on {{ $labels.instance }} is down"
+          description: "See its log: edgewater logs {{ $labels.part }}"
 
       - alert: EdgewaterPartRestarts
         expr: increase(edgewater_part_restarts_total[15m]) > 2
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.part }} on {{ $labels.instance }} ends again and again"
-          description: "Its log says why: edgewater logs {{ $labels.part }}"
+          summary: "{{ $labels.part }} on {{ $labels.instance }} keeps restarting"
+          description: "See its log: edgewater logs {{ $labels.part }}"
 
       - alert: EdgewaterNothingLands
         expr: >-
@@ -34,11 +34,11 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Rows reach the log on {{ $labels.instance }}, and none the lake"
-          description: "Nothing is lost, the log keeps them. What the worker waits for: edgewater status"
+          summary: "Rows reach the log on {{ $labels.instance }}, but not the lake"
+          description: "Nothing is lost, because the log keeps the rows. To see what the worker is waiting for: edgewater status"
 
       - alert: EdgewaterLakeBehind
-        # Records that are not in the lake yet, in seconds of what comes.
+        # The consumer lag, converted to seconds at the current rate of incoming batches.
         expr: >-
           edgewater_worker_lag_records
           / on (instance) group_left sum by (instance) (rate(edgewater_bridge_batches_total[5m])) > 300
@@ -46,7 +46,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.part }} on {{ $labels.instance }} is {{ $value | humanizeDuration }} behind the log"
-          description: "Another worker shares the work: edgewater worker run"
+          description: "Add a worker to share the load: edgewater worker run"
 
       - alert: EdgewaterDevicesSilent
         expr: edgewater_devices_silent > 0
@@ -54,7 +54,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} devices of {{ $labels.instance }} have fallen silent"
-          description: "Which, and since when: edgewater devices"
+          description: "To list them: edgewater devices"
 
       - alert: EdgewaterDeadLetters
         expr: increase(edgewater_worker_dead_letters_total[15m]) > 0
@@ -69,12 +69,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of the {{ $labels.holds }} on {{ $labels.instance }} has {{ $value | humanizePercentage }} left"
-          description: "When it is full, devices keep their rows. Make room, or keep rows for less time: the setting retention"
+          description: "When it is full, devices keep their rows. Free some space, or shorten the setting retention"
 
       - alert: EdgewaterProblems
         expr: edgewater_problems > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Edgewater on {{ $labels.instance }} names {{ $value }} problems"
-          description: "Which: edgewater status"
+          summary: "Edgewater on {{ $labels.instance }} reports {{ $value }} problems"
+          description: "To list them: edgewater status"

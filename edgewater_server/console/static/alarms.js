@@ -1,40 +1,40 @@
 "use strict";
-// What is open, who was told, and who has it.
-const AGAIN_MS = 4e3;
-const WHICH = {
-  open: ["Open", (one) => one.state === "raised" && !one.confirmed_by, "Nothing waits for somebody."],
-  confirmed: ["Confirmed", (one) => one.state === "raised" && one.confirmed_by, "None."],
-  ended: ["Ended", (one) => one.state !== "raised", "None in the last 30 days."],
+// The alarms page: open, acknowledged and ended alarms, who was notified, and the rules.
+const REFRESH_MS = 4e3;
+const TABS = {
+  open: ["Open", (alarm) => alarm.state === "raised" && !alarm.confirmed_by, "No alarm needs to be acknowledged."],
+  confirmed: ["Acknowledged", (alarm) => alarm.state === "raised" && alarm.confirmed_by, "None."],
+  ended: ["Ended", (alarm) => alarm.state !== "raised", "None in the last 30 days."],
 };
-const asked = new URLSearchParams(location.search).get("which");
-let which = Object.hasOwn(WHICH, asked) ? asked : "open";
+const requestedTab = new URLSearchParams(location.search).get("which");
+let tab = Object.hasOwn(TABS, requestedTab) ? requestedTab : "open";
 
-const same = (verb, one) => `edgewater alarms ${verb} ${one.alarm}${inDirectory()}`;
-const act = (one, verb, name, done) => h("button.plain", { type: "button", "aria-label": `${name} alarm ${one.alarm}`,
-  onclick: () => submit(verb, { alarm: one.alarm }).then(() => { tell(done, same(verb, one)); draw(); }, (error) => tell(error.message)) }, name);
-function what(one) {
-  const href = one.device ? deviceAt(one.device) : one.site ? "devices.html?q=" + encodeURIComponent(one.site) : "./";
-  return h("span.line", {}, one.state === "raised" && mark(one.severity === "critical" ? "bad" : "warn"), h("a", { href }, said(one.text)));
+const equivalentCommand = (verb, alarm) => `edgewater alarms ${verb === "confirm" ? "ack" : verb} ${alarm.alarm}${dirOption()}`;
+const actionButton = (alarm, verb, name, done) => h("button.plain", { type: "button", "aria-label": `${name} alarm ${alarm.alarm}`,
+  onclick: () => submit(verb, { alarm: alarm.alarm }).then(() => { showToast(done, equivalentCommand(verb, alarm)); draw(); }, (error) => showToast(error.message)) }, name);
+function alarmLink(alarm) {
+  const href = alarm.device ? deviceUrl(alarm.device) : alarm.site ? "devices.html?q=" + encodeURIComponent(alarm.site) : "./";
+  return h("span.line", {}, alarm.state === "raised" && mark(alarm.severity === "critical" ? "bad" : "warn"), h("a", { href }, safeText(alarm.text)));
 }
 async function draw() {
-  let found, role;
-  try { [found, { role }] = await Promise.all([data("alarms"), me]); } catch (error) { fill("#list", wrong(error)); return; }
-  const of = (key) => found.alarms.filter(WHICH[key][1]), open = of("open").length;
-  fill("#title", !found.judged ? "Nothing watches for alarms" : open ? count(open, "open alarm") : of("confirmed").length ? "All alarms are confirmed" : "No alarm is open");
-  $("#which").hidden = $("#list").hidden = !found.judged && !found.alarms.length;
-  fill("#which", Object.entries(WHICH).map(([key, [name]]) => h("button", { type: "button", "aria-pressed": String(key === which), onclick: () => { which = key; history.replaceState(null, "", "?which=" + key); draw(); } }, `${name} ${num(of(key).length)}`)));
+  let response, role;
+  try { [response, { role }] = await Promise.all([data("alarms"), me]); } catch (error) { fill("#list", errorNotice(error)); return; }
+  const alarmsIn = (key) => response.alarms.filter(TABS[key][1]), open = alarmsIn("open").length;
+  fill("#title", !response.judged ? "The alarms service is not running" : open ? count(open, "open alarm") : alarmsIn("confirmed").length ? "All alarms are acknowledged" : "No alarm is open");
+  $("#which").hidden = $("#list").hidden = !response.judged && !response.alarms.length;
+  fill("#which", Object.entries(TABS).map(([key, [name]]) => h("button", { type: "button", "aria-pressed": String(key === tab), onclick: () => { tab = key; history.replaceState(null, "", "?which=" + key); draw(); } }, `${name} ${num(alarmsIn(key).length)}`)));
   fill("#list", table("Alarms", [
-    { head: "No.", tight: true, cell: (one) => String(one.alarm) }, { head: "What", slot: "a", cell: what }, { head: "Site", cell: (one) => said(one.site) },
-    { head: "Since", tight: true, slot: "b", cell: (one) => when(Date.parse(one.since)) },
-    { head: "Told", slot: "c", cell: (one) => h("span.soft", {}, phone("told "), said(one.told || "nobody"), Date.parse(one.muted_until) > now() && ", muted") },
-    { open: { name: "Actions", num: true, slot: "d", cell: (one) => role === "change" && h("span.bar", {}, act(one, "confirm", "Confirm", "Confirmed"), act(one, "mute", "Mute", "Muted for 8 hours")) },
-      confirmed: { head: "Who has it", slot: "d", cell: (one) => [said(one.confirmed_by), one.note && [": ", said(one.note)]] },
-      ended: { head: "Lasted", slot: "d", cell: (one) => (one.state === "ended" ? span(Date.parse(one.until) - Date.parse(one.since)) : "taken back") } }[which],
-  ], of(which), WHICH[which][2]), found.more && h("p.soft", {}, `The first ${num(found.alarms.length)}; the table edgewater_alarms has all.`),
-  role !== "change" && which === "open" && open > 0 && command(same("confirm", of("open")[0])));
-  fill("#rules", found.judged
-    ? [table("Rules", [{ head: "Rule", slot: "a", cell: (rule) => said(rule[0]) }, { head: "When", slot: "c", cell: (rule) => said(rule[1]) }, { head: "Tells", slot: "b", cell: (rule) => said(rule[2] || "nobody") }], found.rules, "None."),
-      h("p.soft", {}, "Rules live in a file. This shows what a changed one would have sent:"), command("edgewater alarms test --since yesterday" + inDirectory())]
-    : [h("p", {}, "Write one into edgewater.toml, and start with it:"), h("pre", {}, '[[alarms]]\nname = "silent"\nsilent = "1m"\nto = []'), command("edgewater up --config edgewater.toml" + inDirectory())]);
+    { head: "No.", tight: true, cell: (alarm) => String(alarm.alarm) }, { head: "Alarm", slot: "a", cell: alarmLink }, { head: "Site", cell: (alarm) => safeText(alarm.site) },
+    { head: "Since", tight: true, slot: "b", cell: (alarm) => when(Date.parse(alarm.since)) },
+    { head: "Notified", slot: "c", cell: (alarm) => h("span.soft", {}, phone("notified "), safeText(alarm.told || "nobody"), Date.parse(alarm.muted_until) > now() && ", muted") },
+    { open: { name: "Actions", num: true, slot: "d", cell: (alarm) => role === "change" && h("span.bar", {}, actionButton(alarm, "confirm", "Acknowledge", "Acknowledged"), actionButton(alarm, "mute", "Mute", "Muted for 8 hours")) },
+      confirmed: { head: "Acknowledged by", slot: "d", cell: (alarm) => [safeText(alarm.confirmed_by), alarm.note && [": ", safeText(alarm.note)]] },
+      ended: { head: "Duration", slot: "d", cell: (alarm) => (alarm.state === "ended" ? span(Date.parse(alarm.until) - Date.parse(alarm.since)) : "retracted") } }[tab],
+  ], alarmsIn(tab), TABS[tab][2]), response.more && h("p.soft", {}, `Showing the first ${num(response.alarms.length)}. The table edgewater_alarms has all of them.`),
+  role !== "change" && tab === "open" && open > 0 && command(equivalentCommand("confirm", alarmsIn("open")[0])));
+  fill("#rules", response.judged
+    ? [table("Rules", [{ head: "Rule", slot: "a", cell: (rule) => safeText(rule[0]) }, { head: "Condition", slot: "c", cell: (rule) => safeText(rule[1]) }, { head: "Notifies", slot: "b", cell: (rule) => safeText(rule[2] || "nobody") }], response.rules, "None."),
+      h("p.soft", {}, "Rules are defined in the settings file. To backtest a change:"), command("edgewater alarms test --since yesterday" + dirOption())]
+    : [h("p", {}, "Add a rule to edgewater.toml, and start Edgewater with that file:"), h("pre", {}, '[[alarms]]\nname = "silent"\nsilent = "1m"\nto = []'), command("edgewater up --config edgewater.toml" + dirOption())]);
 }
-draw().then(() => again(() => AGAIN_MS, draw));
+draw().then(() => repeatWhileLive(() => REFRESH_MS, draw));

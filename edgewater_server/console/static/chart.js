@@ -1,7 +1,8 @@
 "use strict";
-// Lines over time with uPlot: gaps stay gaps, the band shows lowest to highest, dragging zooms, plots of a page share their cursor.
+// Time series plots with uPlot. Missing data is drawn as a gap, a band shows the minimum and maximum, dragging zooms in,
+// and the plots of a page share their cursor.
 const shade = (i) => getComputedStyle(document.documentElement).getPropertyValue(`--s${(i % 6) + 1}`).trim();
-const dashed = (i) => i >= 6; // twelve lines can be told apart: six colours, then the same dashed
+const dashed = (i) => i >= 6; // Twelve line styles: six colours, solid and then dashed.
 function swatch(i) {
   const el = h("span.swatch"), color = shade(i);
   el.style.background = dashed(i) ? `repeating-linear-gradient(90deg, ${color} 0 4px, transparent 4px 6px)` : color;
@@ -9,7 +10,7 @@ function swatch(i) {
 }
 const token = (name) => getComputedStyle(document.documentElement).getPropertyValue("--" + name).trim();
 
-const TIMES = [ // 24 hours, day before month; the day is said where it changes
+const TIMES = [ // Axis labels: 24-hour clock, day before month, and the date wherever it changes.
   [3600 * 24 * 365, "{YYYY}", null, null, null, null, null, null, 1],
   [3600 * 24 * 28, "{MMM}", "\n{YYYY}", null, null, null, null, null, 1],
   [3600 * 24, "{D} {MMM}", "\n{YYYY}", null, null, null, null, null, 1],
@@ -18,13 +19,13 @@ const TIMES = [ // 24 hours, day before month; the day is said where it changes
   [1, "{HH}:{mm}:{ss}", "\n{D} {MMM} {YYYY}", null, "\n{D} {MMM}", null, null, null, 1],
 ];
 
-/** One reading as the server has it, on its whole grid of steps: { x, mean, min, max }. Where values are missing is a gap,
- *  unless they usually come that far apart: those are joined. */
-function gridded({ from, to, step }, { at, count, sum, min, max }) {
-  const apart = at.slice(1).map((t, i) => t - at[i]).sort((a, b) => a - b), usual = apart[apart.length >> 1] || step;
+/** Expand a reading's buckets to the full time grid, as { x, mean, min, max }. Empty buckets become gaps,
+ *  unless the neighbouring values are within three times the median interval. Those are connected. */
+function fillGrid({ from, to, step }, { at, count, sum, min, max }) {
+  const intervals = at.slice(1).map((t, i) => t - at[i]).sort((a, b) => a - b), medianInterval = intervals[intervals.length >> 1] || step;
   const line = { x: [], mean: [], min: [], max: [] }, first = Math.floor(from / step) * step;
   for (let t = first, i = 0; t < to; t += step) {
-    const here = at[i] === t, near = i > 0 && i < at.length && at[i] - at[i - 1] <= 3 * usual, none = near ? undefined : null;
+    const here = at[i] === t, near = i > 0 && i < at.length && at[i] - at[i - 1] <= 3 * medianInterval, none = near ? undefined : null;
     line.x.push(t);
     line.mean.push(here ? sum[i] / count[i] : none); line.min.push(here ? min[i] : none); line.max.push(here ? max[i] : none);
     if (here) i++;
@@ -34,7 +35,8 @@ function gridded({ from, to, step }, { at, count, sum, min, max }) {
 const stepText = (step) => (step === 1 ? "a second" : step < 60 ? step + " seconds" : step === 60 ? "a minute" : step < 3600 ? step / 60 + " minutes" : step === 3600 ? "an hour" : step < 86400 ? step / 3600 + " hours" : step === 86400 ? "a day (UTC)" : step / 86400 + " days (UTC)");
 const columns = (lines) => [lines[0].x, ...lines.flatMap((line) => (line.max ? [line.mean, line.max, line.min] : [line.mean]))];
 
-/** lines: [{x, mean, color, for a band min, max, dash}] on one grid of times; onzoom(from, to) in ms; oncursor(index or null, chart) */
+/** Create a plot. `lines` is [{ x, mean, color, dash }] on one time grid, with `min` and `max` for a band.
+ *  The callbacks are onzoom(from, to), in milliseconds, and oncursor(index or null, chart). */
 function plot(where, { lines, unit = "", from, to, height = 220, onzoom, oncursor, sync = "page", axis = true }) {
   const series = [{}], bands = [];
   for (const line of lines) {
@@ -45,12 +47,12 @@ function plot(where, { lines, unit = "", from, to, height = 220, onzoom, oncurso
     bands.push({ series: [at + 1, at + 2], fill: line.color + (lines.length > 1 ? "1c" : "30") });
   }
   const font = `12px ${getComputedStyle(document.body).fontFamily}`, soft = token("soft"), line = token("line");
-  const look = { stroke: soft, font, grid: { stroke: line, width: 1 }, ticks: { show: false } };
+  const axisStyle = { stroke: soft, font, grid: { stroke: line, width: 1 }, ticks: { show: false } };
   const chart = new uPlot({
     width: where.clientWidth, height, legend: { show: false }, series, bands, padding: [8, 12, axis ? 0 : 8, 0],
     scales: { x: { min: from / 1000, max: to / 1000 } },
-    axes: [{ ...look, values: TIMES, space: 80, size: axis ? 44 : 0, show: axis, grid: { ...look.grid, show: false } },
-      { ...look, space: height < 150 ? 24 : 40, gap: 8, size: 64,
+    axes: [{ ...axisStyle, values: TIMES, space: 80, size: axis ? 44 : 0, show: axis, grid: { ...axisStyle.grid, show: false } },
+      { ...axisStyle, space: height < 150 ? 24 : 40, gap: 8, size: 64,
         values: (u, marks) => marks.map((v, i) => num(v, Math.max(0, ...marks.map((m) => (String(+m.toFixed(3)).split(".")[1] || "").length))) + (i === marks.length - 1 ? " " + unit : "")) }],
     cursor: { sync: { key: sync, filters: { pub: (type) => type === "mousemove" || type === "mouseleave" } }, y: false, drag: { x: true, y: false, setScale: false }, points: { size: 7 } },
     hooks: {
@@ -58,16 +60,16 @@ function plot(where, { lines, unit = "", from, to, height = 220, onzoom, oncurso
       setCursor: [(u) => oncursor?.(u.cursor.idx, u)],
     },
   }, columns(lines), where);
-  // A finger marks a time as the mouse does; moving it up or down still scrolls the page (touch-action in the style sheet).
+  // Translate touch events into mouse events. Vertical swipes still scroll the page (see touch-action in console.css).
   for (const [touch, mouse] of [["touchstart", "mousedown"], ["touchmove", "mousemove"], ["touchend", "mouseup"]]) chart.over.addEventListener(touch, (event) => {
     const { clientX, clientY } = event.changedTouches[0];
     chart.over.dispatchEvent(new MouseEvent(mouse, { clientX, clientY, movementX: 1, bubbles: true, view: window }));
   }, { passive: true });
   new ResizeObserver(() => { if (where.clientWidth && where.clientWidth !== chart.width) chart.setSize({ width: where.clientWidth, height }); }).observe(where);
-  const none = h("p.none", {}, "No values in this time");
+  const none = h("p.none", {}, "No values in this time range");
   where.append(none);
-  none.hidden = lines.some((one) => one.mean.some((v) => v != null));
-  /** The same lines with newer values. */
-  chart.renew = (newer, a, b) => { chart.setData(columns(newer), false); chart.setScale("x", { min: a / 1000, max: b / 1000 }); none.hidden = newer.some((one) => one.mean.some((v) => v != null)); };
+  none.hidden = lines.some((item) => item.mean.some((v) => v != null));
+  /** Replace the data and the time range, keeping the same lines. */
+  chart.renew = (newer, a, b) => { chart.setData(columns(newer), false); chart.setScale("x", { min: a / 1000, max: b / 1000 }); none.hidden = newer.some((item) => item.mean.some((v) => v != null)); };
   return chart;
 }

@@ -1,7 +1,7 @@
 "use strict";
-// What every page has: elements made from text, numbers and times in words, tables, commands to copy, the frame around the page.
+// Code that all pages share: DOM helpers, formatting, tables, API requests, live updates and the navigation.
 
-/** Make an element. Strings become text and never markup: whatever a device calls itself, it stays text. */
+/** Create an element. Strings become text nodes and are never parsed as HTML, so device names cannot inject markup. */
 function h(tag, props, ...children) {
   const [name, ...classes] = tag.split(".");
   const el = document.createElement(name);
@@ -15,36 +15,36 @@ function h(tag, props, ...children) {
   return el;
 }
 const $ = (selector) => document.querySelector(selector);
-/** Put new children into an element. Who works by keyboard keeps the place: the control at the same position has the focus again. */
+/** Replace an element's children. If it had the keyboard focus, focus the new control at the same position. */
 function fill(where, ...children) {
   const el = typeof where === "string" ? $(where) : where, controls = "a, button, input, select, summary";
-  const place = el.contains(document.activeElement) ? [...el.querySelectorAll(controls)].indexOf(document.activeElement) : -1;
+  const focusIndex = el.contains(document.activeElement) ? [...el.querySelectorAll(controls)].indexOf(document.activeElement) : -1;
   el.replaceChildren(...children.flat(Infinity).filter((child) => child != null && child !== false));
-  if (place < 0) return;
+  if (focusIndex < 0) return;
   const now = el.querySelectorAll(controls);
-  now[Math.min(place, now.length - 1)]?.focus({ preventScroll: true });
+  now[Math.min(focusIndex, now.length - 1)]?.focus({ preventScroll: true });
 }
 
-/** Text from outside: in a box of its own direction, with characters that nobody sees made visible. */
-const said = (text) => h("bdi", {}, String(text).replace(/[\u0000-\u001f\u007f-\u009f\u200b\u200e\u200f\u202a-\u202e\u2066-\u2069]/g, "\ufffd"));
-const saidLines = (text) => String(text).split("\n").flatMap((line, i) => [i ? "\n" : "", said(line)]);
-const deviceAt = (name) => "device.html?id=" + encodeURIComponent(name);
-const deviceLink = (name, called = name) => h("a", { href: deviceAt(name), title: name }, name ? said(called) : "(no name)");
+/** Wrap untrusted text: isolate its writing direction, and make invisible characters visible. */
+const safeText = (text) => h("bdi", {}, String(text).replace(/[\u0000-\u001f\u007f-\u009f\u200b\u200e\u200f\u202a-\u202e\u2066-\u2069]/g, "\ufffd"));
+const safeLines = (text) => String(text).split("\n").flatMap((line, i) => [i ? "\n" : "", safeText(line)]);
+const deviceUrl = (name) => "device.html?id=" + encodeURIComponent(name);
+const deviceLink = (name, called = name) => h("a", { href: deviceUrl(name), title: name }, name ? safeText(called) : "(no name)");
 const mark = (level) => h("span.mark." + level, { "aria-hidden": "true" });
 
-let skew = 0; // by how much the server's clock is ahead of this one
+let skew = 0; // How far the server's clock is ahead of the browser's, in milliseconds.
 const now = () => Date.now() + skew;
-const formats = []; // one for each number of digits: making them is slow
+const formats = []; // Cached by number of digits, because creating a formatter is slow.
 const num = (n, digits = 0) => (n == null ? "–" : (formats[digits] ||= new Intl.NumberFormat("en", { maximumFractionDigits: digits, minimumFractionDigits: digits })).format(n));
 const short = (n) => (n >= 1e6 ? num(n / 1e6, 1) + " million" : num(n));
-const phone = (text) => h("span.phone", {}, text); // words that a table's head says on a larger screen
-const figure = (n) => (n == null ? "–" : num(n, Math.abs(n) >= 100 ? 0 : Math.abs(n) >= 10 ? 1 : 2));
-const count = (n, one, many = one + "s") => `${num(n)} ${n === 1 ? one : many}`;
+const phone = (text) => h("span.phone", {}, text); // Shown only on phones, where tables have no header row.
+const formatValue = (n) => (n == null ? "–" : num(n, Math.abs(n) >= 100 ? 0 : Math.abs(n) >= 10 ? 1 : 2));
+const count = (n, item, many = item + "s") => `${num(n)} ${n === 1 ? item : many}`;
 function span(ms) {
   const s = ms / 1000, m = Math.round(s / 60), hours = Math.round(m / 60);
   return s < 10 ? num(s, s % 1 ? 1 : 0) + " s" : s < 60 ? num(s) + " s" : m < 100 ? m + " min" : hours < 48 ? hours + " h" : Math.round(hours / 24) + " days";
 }
-/** Below a minute it is "now": figures that change without meaning disturb. */
+/** Format an age. Less than a minute is "now", so that the text does not change constantly. */
 const ago = (at) => (at == null ? "never" : now() - at < 60e3 ? "now" : span(now() - at) + " ago");
 const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
 const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
@@ -53,7 +53,7 @@ const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", y
 const when = (at) => h("time", { datetime: new Date(at).toISOString(), title: `${day.format(at)}, ${clock.format(at)} ${zone}` },
   now() - at < 12 * 3600e3 ? clock.format(at).slice(0, 5) : dayAndTime.format(at));
 
-/** A table; on a phone each row folds into two lines, by the slots a b / c d / e of its columns. Roles stay whatever CSS does to it. */
+/** Build a table. On a phone, each row folds into a grid by its columns' slots (a b / c d / e). Explicit roles keep it accessible. */
 function table(caption, columns, rows, empty = "Nothing here.", fold = true) {
   if (!rows.length) return h("p.soft", {}, empty);
   return h(fold ? "table.fold" : "table", { role: "table", "aria-label": caption },
@@ -62,30 +62,30 @@ function table(caption, columns, rows, empty = "Nothing here.", fold = true) {
 }
 const cell = (c, row) => h("td" + (c.num ? ".num" : "") + (c.tight ? ".tight" : "") + (c.cut ? ".cut" : "") + (c.slot ? "." + c.slot : ""), { role: "cell" }, c.cell(row));
 
-/** A word as a shell takes it, and the directory for commands where it is not the usual one. */
+/** Quote a word for the shell. `dirOption` returns the --dir option, unless the directory is the default. */
 const shell = (word) => (/^[\w.:@%+/-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
-const inDirectory = () => (!last || last.directory === "edgewater-data" ? "" : ` --dir ${shell(last.directory)}`);
-/** The command that does the same as the button, to copy. */
+const dirOption = () => (!overview || overview.directory === "edgewater-data" ? "" : ` --dir ${shell(overview.directory)}`);
+/** Show a shell command with a button that copies it. */
 function command(text) {
   return h("div.cmd", {}, h("code", { tabindex: "0", "aria-label": "command" }, text),
-    h("button.plain", { type: "button", onclick: () => { navigator.clipboard?.writeText(text); tell("Copied"); } }, "Copy"));
+    h("button.plain", { type: "button", onclick: () => { navigator.clipboard?.writeText(text); showToast("Copied"); } }, "Copy"));
 }
-let telling;
-/** Say what was done, and the command that would have done the same. */
-function tell(text, same) {
-  fill(".told", h("span", {}, text), same && h("code", {}, same), same && h("button", { type: "button", onclick: () => { navigator.clipboard?.writeText(same); tell("Copied"); } }, "Copy"));
-  clearTimeout(telling);
-  telling = setTimeout(() => fill(".told"), same ? 10000 : 4000);
+let toastTimer;
+/** Show a short confirmation, optionally with the equivalent shell command. */
+function showToast(text, equivalent) {
+  fill(".told", h("span", {}, text), equivalent && h("code", {}, equivalent), equivalent && h("button", { type: "button", onclick: () => { navigator.clipboard?.writeText(equivalent); showToast("Copied"); } }, "Copy"));
+  clearTimeout(toastTimer);
+  toastTimer = setTimeout(() => fill(".told"), equivalent ? 10000 : 4000);
 }
 
-/** A line without axes. A missing value is a gap. */
+/** Draw a sparkline. A missing value is a gap. */
 function spark(values) {
   const max = Math.max(...values, 1e-9);
   const lines = [[]];
   values.forEach((v, i) => (v == null ? lines.push([]) : lines.at(-1).push(`${i} ${(30 - (v / max) * 28).toFixed(1)}`)));
   const svg = document.createElementNS("http://www.w3.org/2000/svg", "svg");
   for (const [name, value] of Object.entries({ viewBox: `0 0 ${values.length - 1} 32`, preserveAspectRatio: "none", class: "spark", "aria-hidden": "true" })) svg.setAttribute(name, value);
-  for (const points of lines.filter((one) => one.length > 1)) {
+  for (const points of lines.filter((item) => item.length > 1)) {
     const area = document.createElementNS(svg.namespaceURI, "path"), line = area.cloneNode(), from = points[0].split(" ")[0], to = points.at(-1).split(" ")[0];
     line.setAttribute("d", "M" + points.join("L"));
     area.setAttribute("d", `M${from} 32L${points.join("L")}L${to} 32Z`); area.setAttribute("class", "area");
@@ -94,27 +94,27 @@ function spark(values) {
   return svg;
 }
 
-/** What the server says; an Error with its words otherwise. */
-async function get(path, asked = {}, options = {}) {
-  const answer = await fetch("api/" + path + "?" + new URLSearchParams(asked), options).catch(() => { throw new Error("The console does not answer. It ends with `edgewater up`."); });
-  if (answer.ok) return answer;
-  if (answer.status === 401) location.assign("signin.html?" + new URLSearchParams({ to: location.pathname + location.search }));
-  const { error } = await answer.json().catch(() => ({}));
-  throw Object.assign(new Error(error || `The console failed (${answer.status}); its log says why: edgewater logs`), { status: answer.status });
+/** Fetch from the API and return the response. Throw an Error with the server's message if the request fails. */
+async function get(path, params = {}, options = {}) {
+  const response = await fetch("api/" + path + "?" + new URLSearchParams(params), options).catch(() => { throw new Error("The console is not responding. Check that `edgewater up` is running."); });
+  if (response.ok) return response;
+  if (response.status === 401) location.assign("signin.html?" + new URLSearchParams({ to: location.pathname + location.search }));
+  const { error } = await response.json().catch(() => ({}));
+  throw Object.assign(new Error(error || `The console failed (${response.status}); see its log: edgewater logs`), { status: response.status });
 }
-const data = async (path, asked, options) => (await get(path, asked, options)).json();
+const data = async (path, params, options) => (await get(path, params, options)).json();
 const submit = (what, body) => data("do/" + what, {}, { method: "POST", body: JSON.stringify(body) });
-/** Who is signed in, and whether they may change things. */
+/** A promise of the signed-in user and role. */
 const me = data("me");
-const wrong = (error) => h("div.notice.bad", {}, h("pre", {}, error.message));
+const errorNotice = (error) => h("div.notice.bad", {}, h("pre", {}, error.message));
 
-// One stream of events for each page. A hidden tab closes its own: browsers allow six connections to a server.
-const heard = [];
-let last = null, stream = null, seen = Date.now();
-/** Call with what `edgewater status` knows, now and every two seconds. */
-function live(draw) { heard.push(draw); if (last) draw(last); }
-/** Do it again and again while the page is live, so many milliseconds after it was done. */
-function again(pause, work) {
+// Each page has one event stream. A hidden tab closes it, because browsers allow only six connections per server.
+const listeners = [];
+let overview = null, stream = null, lastEventAt = Date.now();
+/** Call `draw` with the stack's overview, now and every two seconds. */
+function live(draw) { listeners.push(draw); if (overview) draw(overview); }
+/** Repeat `work` while the page is live, waiting `pause()` milliseconds after each run. */
+function repeatWhileLive(pause, work) {
   let at = Date.now(), busy = false;
   live(async () => {
     if (busy || Date.now() - at < pause()) return;
@@ -126,42 +126,42 @@ function listen() {
   stream?.close();
   stream = document.hidden ? null : new EventSource("api/live");
   if (!stream) return;
-  seen = Date.now();
+  lastEventAt = Date.now();
   stream.onmessage = (event) => {
-    last = JSON.parse(event.data);
-    seen = Date.now(); skew = last.at * 1000 - seen;
-    for (const draw of heard) draw(last);
-    connected();
+    overview = JSON.parse(event.data);
+    lastEventAt = Date.now(); skew = overview.at * 1000 - lastEventAt;
+    for (const draw of listeners) draw(overview);
+    showConnectionState();
   };
 }
-/** A page that is not live must not look as if all were well. */
-function connected() {
-  const away = !document.hidden && Date.now() - seen > 10e3, notice = $("#away");
-  if (away && !notice) $("#main").prepend(h("div.notice.warn", { id: "away", role: "alert" }, h("p", {}, `No connection since ${clock.format(seen)}. This page shows how it was then, and tries again by itself.`)));
-  if (!away) notice?.remove();
-  const heading = $("#well"); // of the overview
-  if (away && heading) { delete heading.dataset.key; fill(heading, "Nobody knows whether all is well"); }
-  for (const el of document.querySelectorAll(".live")) el.textContent = away ? `Not live since ${clock.format(seen)}` : last ? `Live, ${clock.format(now())} ${zone}` : "";
-  if (away && (!stream || stream.readyState === EventSource.CLOSED)) { const since = seen; listen(); seen = since; }
+/** Show a warning while the event stream is down, so that stale data does not look healthy. */
+function showConnectionState() {
+  const offline = !document.hidden && Date.now() - lastEventAt > 10e3, notice = $("#away");
+  if (offline && !notice) $("#main").prepend(h("div.notice.warn", { id: "away", role: "alert" }, h("p", {}, `No connection since ${clock.format(lastEventAt)}. This page shows the data from that time, and reconnects automatically.`)));
+  if (!offline) notice?.remove();
+  const heading = $("#well"); // Only the overview page has this heading.
+  if (offline && heading) { delete heading.dataset.key; fill(heading, "Status unknown"); }
+  for (const el of document.querySelectorAll(".live")) el.textContent = offline ? `Not live since ${clock.format(lastEventAt)}` : overview ? `Live, ${clock.format(now())} ${zone}` : "";
+  if (offline && (!stream || stream.readyState === EventSource.CLOSED)) { const since = lastEventAt; listen(); lastEventAt = since; }
 }
 document.addEventListener("visibilitychange", listen);
 addEventListener("pagehide", () => stream?.close());
 addEventListener("pageshow", (event) => { if (event.persisted) listen(); });
-setInterval(connected, 2000);
+setInterval(showConnectionState, 2000);
 
-// --- the frame -------------------------------------------------------------------------------------
-const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms"], ["charts", "Charts"], ["ask", "Ask"], ["jobs", "Jobs"], ["calls", "Calls"], ["import", "Import"]];
+// --- navigation ------------------------------------------------------------------------------------
+const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms"], ["charts", "Charts"], ["ask", "SQL"], ["jobs", "Jobs"], ["calls", "Calls"], ["import", "Import"]];
 (() => {
   const here = document.body.dataset.page, at = (page) => (page === "index" ? "./" : page + ".html");
   const link = ([page, name]) => h("a", { href: at(page), "aria-current": page === here ? "page" : null }, name);
   const theme = () => { try { return localStorage.getItem("theme") || "auto"; } catch { return "auto"; } };
   const foot = () => h("div.foot", {},
     h("label.small.soft", {}, "Colours", h("select", { onchange: (event) => { try { localStorage.setItem("theme", event.target.value); } catch { /* private window */ } location.reload(); } },
-      [["auto", "As the system"], ["light", "Light"], ["dark", "Dark"]].map(([key, text]) => h("option", { value: key, selected: key === theme() }, text)))),
+      [["auto", "System"], ["light", "Light"], ["dark", "Dark"]].map(([key, text]) => h("option", { value: key, selected: key === theme() }, text)))),
     h("p.small.soft.live", {}), h("p.small.soft.who", {}));
 
   document.body.prepend(
-    h("a.skip", { href: "#main" }, "Skip to the page"),
+    h("a.skip", { href: "#main" }, "Skip to content"),
     h("div.side", {}, h("a.brand", { href: "./" }, "Edgewater"),
       h("button.find", { type: "button", "data-find": true }, "Find", h("kbd.small", {}, "Ctrl K")),
       h("nav", { "aria-label": "Pages" }, PAGES.map(link)), foot()));
@@ -170,37 +170,37 @@ const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms
       h("details", {}, h("summary", { "aria-current": PAGES.slice(4).some(([page]) => page === here) ? "page" : null }, "More"), h("div", {}, h("a", { href: "#find", "data-find": true }, "Find"), PAGES.slice(4).map(link), foot()))),
     h("div.told", { role: "status" }));
 
-  // Find: pages and devices from everywhere.
+  // The search dialog finds pages and devices from any page.
   const input = h("input", { type: "search", placeholder: "Device, reading or page", "aria-label": "Find", role: "combobox", "aria-expanded": "true", "aria-controls": "found", autocomplete: "off" });
-  const found = h("ul", { id: "found", role: "listbox" }), find = h("dialog", { "aria-label": "Find" }, input, found);
-  let chosen = 0, hits = [];
+  const results = h("ul", { id: "found", role: "listbox" }), find = h("dialog", { "aria-label": "Find" }, input, results);
+  let selected = 0, hits = [];
   const draw = () => {
-    chosen = Math.min(chosen, Math.max(0, hits.length - 1));
-    fill(found, hits.length ? hits.map(([name, what, href], i) => h("li", { role: "option", id: "hit" + i, "aria-selected": String(i === chosen) }, h("a", { href, tabindex: "-1" }, said(name), said(what))))
-      : h("li.soft", {}, "Nothing is called that."));
-    input.setAttribute("aria-activedescendant", hits.length ? "hit" + chosen : "");
-    found.querySelector('[aria-selected="true"]')?.scrollIntoView({ block: "nearest" });
+    selected = Math.min(selected, Math.max(0, hits.length - 1));
+    fill(results, hits.length ? hits.map(([name, what, href], i) => h("li", { role: "option", id: "hit" + i, "aria-selected": String(i === selected) }, h("a", { href, tabindex: "-1" }, safeText(name), safeText(what))))
+      : h("li.soft", {}, "No matches."));
+    input.setAttribute("aria-activedescendant", hits.length ? "hit" + selected : "");
+    results.querySelector('[aria-selected="true"]')?.scrollIntoView({ block: "nearest" });
   };
-  const look = async () => {
+  const search = async () => {
     const text = input.value.trim(), pages = PAGES.filter(([, name]) => name.toLowerCase().includes(text.toLowerCase())).map(([page, name]) => [name, "page", at(page)]);
     hits = pages; draw();
     if (!text) return;
     const { devices } = await data("devices", { q: text, rows: 8 }).catch(() => ({ devices: [] }));
-    if (input.value.trim() !== text) return; // typed on meanwhile
-    hits = [...pages, ...devices.map((one) => [one.device, one.trouble || "device", deviceAt(one.device)])]; draw();
+    if (input.value.trim() !== text) return; // The user has typed more in the meantime.
+    hits = [...pages, ...devices.map((item) => [item.device, item.trouble || "device", deviceUrl(item.device)])]; draw();
   };
-  const open = () => { if (!find.open) find.showModal(); look(); };
-  input.addEventListener("input", () => { chosen = 0; look(); });
+  const open = () => { if (!find.open) find.showModal(); search(); };
+  input.addEventListener("input", () => { selected = 0; search(); });
   input.addEventListener("keydown", (event) => {
     const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
-    if (step) { event.preventDefault(); chosen = Math.max(0, Math.min(found.children.length - 1, chosen + step)); draw(); }
-    if (event.key === "Enter") found.children[chosen]?.querySelector("a")?.click();
+    if (step) { event.preventDefault(); selected = Math.max(0, Math.min(results.children.length - 1, selected + step)); draw(); }
+    if (event.key === "Enter") results.children[selected]?.querySelector("a")?.click();
   });
   find.addEventListener("click", (event) => { if (event.target === find) find.close(); });
   document.body.append(find);
   document.addEventListener("keydown", (event) => { if ((event.ctrlKey || event.metaKey) && event.key.toLowerCase() === "k") { event.preventDefault(); open(); } });
   for (const button of document.querySelectorAll("[data-find]")) button.addEventListener("click", (event) => { event.preventDefault(); open(); });
-  me.then(({ user }) => { for (const el of document.querySelectorAll(".who")) fill(el, user ? h("a", { href: "signin.html" }, "Signed in as ", said(user)) : ""); }, () => {});
-  live(({ alarms_open: lasting }) => fill('.side a[href="alarms.html"]', "Alarms", lasting > 0 && h("span.bad", {}, num(lasting))));
+  me.then(({ user }) => { for (const el of document.querySelectorAll(".who")) fill(el, user ? h("a", { href: "signin.html" }, "Signed in as ", safeText(user)) : ""); }, () => {});
+  live(({ alarms_open: openCount }) => fill('.side a[href="alarms.html"]', "Alarms", openCount > 0 && h("span.bad", {}, num(openCount))));
   listen();
 })();

@@ -1,41 +1,41 @@
 "use strict";
-// What computes on rows, what failed and why, and what was put aside; with the command that replays it.
-const AGAIN_MS = 10e3;
-const made = new Map(); // groups that are there stay, open or not, and get newer words
+// The jobs page: running jobs, failing steps, and dead letters with the command that replays them.
+const REFRESH_MS = 10e3;
+const groupElements = new Map(); // The elements of the groups are reused, so that they stay open or closed when their text is updated.
 
-function letter(one) {
-  const key = JSON.stringify([one.reason, one.job]);
-  if (!made.has(key)) {
-    const words = h("span.soft"), inside = h("div.inside", {}, h("p.soft", {}, "Asking"));
-    const group = { words, newest: one.newest, item: h("li", {}, h("details", { ontoggle: () => show(group, inside) }, h("summary", {}, h("span", {}, said(one.reason || "no reason")), words), inside)) };
-    made.set(key, group);
+function deadLetterGroup(summary) {
+  const key = JSON.stringify([summary.reason, summary.job]);
+  if (!groupElements.has(key)) {
+    const caption = h("span.soft"), inside = h("div.inside", {}, h("p.soft", {}, "Loading"));
+    const group = { words: caption, newest: summary.newest, item: h("li", {}, h("details", { ontoggle: () => show(group, inside) }, h("summary", {}, h("span", {}, safeText(summary.reason || "no reason")), caption), inside)) };
+    groupElements.set(key, group);
   }
-  const group = made.get(key);
-  group.newest = one.newest;
-  fill(group.words, count(one.count, "letter"), one.job ? [", job ", said(one.job)] : "", one.devices.length === 1 ? [", device ", said(one.devices[0])] : one.devices.length ? `, ${one.devices.length} devices` : "", ", last ", one.last ? when(one.last * 1000) : "not known");
+  const group = groupElements.get(key);
+  group.newest = summary.newest;
+  fill(group.words, count(summary.count, "dead letter"), summary.job ? [", job ", safeText(summary.job)] : "", summary.devices.length === 1 ? [", device ", safeText(summary.devices[0])] : summary.devices.length ? `, ${summary.devices.length} devices` : "", ", last ", summary.last ? when(summary.last * 1000) : "unknown");
   return group.item;
 }
 async function show(group, inside) {
   if (inside.dataset.shown) return;
   inside.dataset.shown = "yes";
-  const id = group.newest, text = await data("letter", { id }).then((found) => h("pre", {}, saidLines(found.text)), wrong);
-  fill(inside, h("p.soft", {}, "The newest of them, as it came:"), text, h("p.soft", {}, "When its reason is fixed, replay it. This says what would be written:"), command(`edgewater dead-letters replay ${shell(id)}${inDirectory()} --dry-run`));
+  const id = group.newest, text = await data("letter", { id }).then((response) => h("pre", {}, safeLines(response.text)), errorNotice);
+  fill(inside, h("p.soft", {}, "The newest one, as it was received:"), text, h("p.soft", {}, "Fix the cause, then replay it. This command shows what would be written:"), command(`edgewater dead-letters replay ${shell(id)}${dirOption()} --dry-run`));
 }
 async function draw() {
-  let found;
-  try { found = await data("jobs"); } catch (error) { fill("#jobs", wrong(error)); return; }
-  const { jobs, letters } = found, failing = jobs.filter((job) => job.failing.length);
-  fill("#title", failing.length ? count(failing.length, "job fails", "jobs fail") : "Jobs");
-  fill("#jobs", failing.flatMap((job) => job.failing.map((step) => h("div.notice.bad", {}, h("h2", {}, "Step ", said(step.step), " of job ", said(job.job), " fails"),
-    h("p.soft", {}, `${count(step.batches, "batch", "batches")} put aside, the last `, step.at ? when(step.at * 1000) : "", ". Save the file mended, and it is loaded again."), h("pre", {}, saidLines(step.last_error))))),
+  let response;
+  try { response = await data("jobs"); } catch (error) { fill("#jobs", errorNotice(error)); return; }
+  const { jobs, letters } = response, failing = jobs.filter((job) => job.failing.length);
+  fill("#title", failing.length ? count(failing.length, "job is failing", "jobs are failing") : "Jobs");
+  fill("#jobs", failing.flatMap((job) => job.failing.map((step) => h("div.notice.bad", {}, h("h2", {}, "Step ", safeText(step.step), " of job ", safeText(job.job), " is failing"),
+    h("p.soft", {}, `${count(step.batches, "batch", "batches")} dead-lettered, last at `, step.at ? when(step.at * 1000) : "", ". Fix and save the job's file to reload it."), h("pre", {}, safeLines(step.last_error))))),
   table("Jobs", [
-    { head: "Job", slot: "a", cell: (job) => said(job.job) }, { head: "Part", cell: (job) => said(job.name) },
-    { head: "State", slot: "c", cell: (job) => h("span" + (job.state === "running" && !job.detail ? "" : ".bad"), {}, job.state, job.detail ? [", ", said(job.detail)] : "") },
+    { head: "Job", slot: "a", cell: (job) => safeText(job.job) }, { head: "Service", cell: (job) => safeText(job.name) },
+    { head: "Status", slot: "c", cell: (job) => h("span" + (job.state === "running" && !job.detail ? "" : ".bad"), {}, job.state, job.detail ? [", ", safeText(job.detail)] : "") },
     { head: "Rows/s", num: true, slot: "b", cell: (job) => [num(job.rows_per_s, job.rows_per_s && job.rows_per_s < 10 ? 1 : 0), phone(" rows/s")] },
-    { head: "Behind", num: true, slot: "d", cell: (job) => (job.lag_records > 100 ? num(job.lag_records) + " batches" : "") },
-    { head: "Remembers", slot: "d", cell: (job) => (job.keys ? count(job.keys, "key") : job.queries ? count(job.queries, "query", "queries") : "") }], jobs, "No job runs now."),
-  h("details", {}, h("summary", {}, "Write a job"), h("p.soft", {}, "A job makes tables of rows as they land. This writes a commented one:"), command("edgewater jobs new energy")));
-  fill("#letters", letters.count ? h("ul.letters", {}, letters.groups.map(letter)) : h("p", {}, "None. Everything that came could be written."),
-    letters.count > letters.shown ? h("p.soft", {}, `The newest ${num(letters.shown)} of ${num(letters.count)}.`) : "");
+    { head: "Lag", num: true, slot: "d", cell: (job) => (job.lag_records > 100 ? num(job.lag_records) + " batches" : "") },
+    { head: "State", slot: "d", cell: (job) => (job.keys ? count(job.keys, "key") : job.queries ? count(job.queries, "query", "queries") : "") }], jobs, "No job is running."),
+  h("details", {}, h("summary", {}, "Write a job"), h("p.soft", {}, "A job derives tables from rows as they arrive. This command creates a commented template:"), command("edgewater jobs new energy")));
+  fill("#letters", letters.count ? h("ul.letters", {}, letters.groups.map(deadLetterGroup)) : h("p", {}, "None. All received data was written."),
+    letters.count > letters.shown ? h("p.soft", {}, `Showing the newest ${num(letters.shown)} of ${num(letters.count)}.`) : "");
 }
-draw().then(() => again(() => AGAIN_MS, draw));
+draw().then(() => repeatWhileLive(() => REFRESH_MS, draw));

@@ -1,32 +1,32 @@
 "use strict";
-// Signing in, and back to the page that was asked for; signing out for who opens this page by itself.
+// Sign in and return to the requested page. A user who is signed in and opens this page directly can sign out.
 (async () => {
   const form = document.querySelector("#in"), out = document.querySelector("#out"), notice = form.querySelector(".notice");
-  const asked = new URLSearchParams(location.search).get("to");
-  /** A page of this console, whatever a link from elsewhere says. */
-  const there = () => {
+  const target = new URLSearchParams(location.search).get("to");
+  /** Return the URL to go to after signing in. URLs of other sites are ignored, to prevent open redirects. */
+  const nextUrl = () => {
     try {
-      const url = new URL(asked, location.origin);
-      if (asked && url.origin === location.origin) return url.href;
-    } catch { /* no address at all */ }
+      const url = new URL(target, location.origin);
+      if (target && url.origin === location.origin) return url.href;
+    } catch { /* not a valid URL */ }
     return "./";
   };
-  const say = (text) => { notice.textContent = text; notice.hidden = !text; };
-  const ask = async (path, options) => {
-    const answer = await fetch(path, options).catch(() => null);
-    const found = answer ? await answer.json().catch(() => ({})) : { error: "The console does not answer." };
-    return answer?.ok ? found : { error: found.error || `The console failed (${answer.status}).` };
+  const showError = (text) => { notice.textContent = text; notice.hidden = !text; };
+  const request = async (path, options) => {
+    const response = await fetch(path, options).catch(() => null);
+    const result = response ? await response.json().catch(() => ({})) : { error: "The console is not responding." };
+    return response?.ok ? result : { error: result.error || `The console failed (${response.status}).` };
   };
 
-  // Behind a link on another site browsers keep the cookie back for the first page: who comes may be signed in.
-  const me = await ask("api/me");
-  if (!me.error && (asked || !me.user)) { location.replace(there()); return; }
+  // After a link from another site, the browser withholds the SameSite cookie once, so the user may be signed in already.
+  const me = await request("api/me");
+  if (!me.error && (target || !me.user)) { location.replace(nextUrl()); return; }
   form.hidden = !me.error;
   out.hidden = !form.hidden;
   if (me.user) {
     document.title = document.querySelector("h1").textContent = `Signed in as ${me.user}`;
-    out.querySelector("p").textContent = me.role === "look" ? "You may look and ask." : "You may look and change.";
-    out.querySelector("button").addEventListener("click", async () => { await ask("api/session", { method: "DELETE" }); location.reload(); });
+    out.querySelector("p").textContent = me.role === "look" ? "You are a viewer: you can read and run queries." : "You are an editor: you can also make changes.";
+    out.querySelector("button").addEventListener("click", async () => { await request("api/session", { method: "DELETE" }); location.reload(); });
     return;
   }
   form.elements.name.focus();
@@ -34,11 +34,11 @@
     event.preventDefault();
     const button = form.querySelector("button"), { name, password } = form.elements;
     button.disabled = true;
-    say("");
-    const found = await ask("api/session", { method: "POST", body: JSON.stringify({ name: name.value, password: password.value }) });
-    if (!found.error) { location.replace(there()); return; }
+    showError("");
+    const result = await request("api/session", { method: "POST", body: JSON.stringify({ name: name.value, password: password.value }) });
+    if (!result.error) { location.replace(nextUrl()); return; }
     button.disabled = false;
-    say(found.error);
+    showError(result.error);
     password.select();
   });
 })();
