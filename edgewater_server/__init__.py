@@ -1,4 +1,4 @@
-"""How Edgewater is run: brokers, log clusters and whole stacks as processes, each started and ended by its id."""
+"""The server-side services (console, alarms, gateway, brokers), and the supervisor that runs them as a stack."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""uvicorn, as console and gateway use it: on a socket of theirs, ended by their signals.
+"""Run uvicorn for the console and the gateway, which supply their own socket and handle signals themselves.
 
-A request's `scope["state"]["certificate"]` is the name in its client's certificate, None without one.
+In each request, `scope["state"]["certificate"]` is the common name of the client certificate, or None if there is none.
 """
 
 from __future__ import annotations
@@ -20,17 +20,19 @@ __all__ = ["WebServer", "listening"]
 
 
 def listening(host: str, port: int) -> socket.socket:
-    """StopError where that cannot be."""
+    """Return a listening TCP socket. Raise StopError if the address cannot be bound."""
     try:
         listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except OSError as error:
         raise cannot_listen(host, port, error) from None
-    # Connections inherit it. Without it, a body waits 40 ms behind its head.
+    # Accepted connections inherit this option. Without it, a response body is sent 40 ms after its headers.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener
 
 
 class _Protocol(H11Protocol):
+    """uvicorn's HTTP/1.1 protocol, extended to pass the name in the client certificate to the app."""
+
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         subject = (transport.get_extra_info("peercert") or {}).get("subject", ())
@@ -39,7 +41,7 @@ class _Protocol(H11Protocol):
 
 
 class WebServer(uvicorn.Server):
-    """Serves an ASGI app until `should_exit`; what is under way then has `end_s`."""
+    """Serves an ASGI app until `should_exit` is set. Requests in progress then have `end_s` seconds to finish."""
 
     def __init__(self, app: Any, tls: ssl.SSLContext | None, end_s: int) -> None:
         config = uvicorn.Config(
@@ -61,10 +63,10 @@ class WebServer(uvicorn.Server):
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
-        """Ours say when to end."""
+        """Install no signal handlers, because the calling service has its own."""
         yield
 
     def part_with_all(self) -> None:
-        """Close each connection after the answer that is under way."""
+        """Close every connection as soon as its current response is complete."""
         for connection in list(self.server_state.connections):
             connection.shutdown()

@@ -1,14 +1,17 @@
-"""Alarms: what a settings file says is one, who is told, and what else leaves the lake.
+"""Evaluate alarm rules, notify their receivers, and export rows from the lake.
 
-rules.py           reads the file into what `declared.py` and `hours.py` have
-limits.py          readings beyond a limit; `runs.py` judges one value
-silences.py        devices and sites that are silent, by what bridges hear now
-asked.py           alarms that are a query
-book.py            the alarms that there are, numbered, and what people say of them
-messages.py        what is to be said of them: the outbox
-results.py         rows of any table for a receiver
-home_assistant.py  last values for Home Assistant
-sending.py         when what waits is sent, by `receivers.py`
-process.py         `edgewater alarms run`
-past.py            `edgewater alarms test`
+config.py           parses the settings file into the types of `config_types.py` and `schedules.py`
+threshold_rules.py  finds readings beyond a threshold; `threshold_series.py` evaluates them value by value
+no_data_rules.py    finds silent devices and sites, from the status that bridges report
+query_rules.py      evaluates rules that are SQL queries
+occurrence.py       an alarm as an evaluator reports it, and its notification text
+tracker.py          numbers the alarms, and turns their changes into events
+table.py            the alarms table, in which users acknowledge and mute alarms
+outbox.py           stores notifications until they are delivered
+delivery_queue.py   decides when to send and retry; `receivers.py` does the sending
+result_export.py    sends the rows of any table to a receiver
+home_assistant.py   publishes the latest values to Home Assistant
+rule_names.py       lists the tables and readings that the rules refer to
+service.py          `edgewater alarms run`
+backtest.py         `edgewater alarms test`
 """

@@ -1,10 +1,10 @@
-"""`edgewater alarms test`: what the alarms of a file would have been over the rows that the lake has.
+"""Backtest alarm rules on the rows that are already in the lake (`edgewater alarms test`).
 
-Limits are judged by the code that judges them later. Silences are pauses between rows as they came: of a pipeline that
-was away nothing is known here, so its pauses count too. Queries are asked as of now.
+Threshold rules use the same code as the running service. No-data rules look for gaps between the arrival times of rows.
+An outage of the pipeline cannot be recognized here, so it counts as a gap too. Query rules are evaluated once, at the
+current time. Nothing is written and nobody is notified.
 
-**Delivery**: nothing is written and nobody is told. **Bounds**: the readings since the time that is asked for
-are read once for the limits, and once for each alarm of silence.
+Limits: the readings of the requested period are read once for all threshold rules, and once for each no-data rule.
 """
 
 from __future__ import annotations
@@ -31,19 +31,21 @@ _PAUSES = """SELECT device, came, next_came FROM (
         > coalesce(?::DOUBLE, greatest(30, 4 * median(epoch(next_came - came)) OVER (PARTITION BY device)))"""
 
 
-def past_alarms(lake: Commits, rules: Rules, known: Known, since: datetime) -> list[Current]:
-    """Those that began with rows received from `since` on, as they began."""
-    snapshot, limits, now = lake.snapshot(), Limits(defaultdict(dict), since), datetime.now(UTC)
-    limits.use(rules.alarms.values(), known)
-    found = [one for judged in limits.look(snapshot, now) for one in judged.found]
+def past_alarms(lake: Commits, rules: Rules, device_details: Known, since: datetime) -> list[Current]:
+    """Return the alarms that rows received since `since` would have raised, ordered by their start."""
+    snapshot = lake.snapshot()
+    thresholds = Limits(defaultdict(dict), since)
+    now = datetime.now(UTC)
+    thresholds.use(rules.alarms.values(), device_details)
+    occurrences = [occurrence for evaluation in thresholds.look(snapshot, now) for occurrence in evaluation.found]
     for alarm in rules.alarms.values():
         if alarm.kind == "asked":
-            found += answer_of(snapshot, alarm, known, now)
+            occurrences += answer_of(snapshot, alarm, device_details, now)
         if alarm.kind == "silence" and "readings" in snapshot.tables:
-            pauses = snapshot.query(_PAUSES, [since, alarm.silent_s]).arrow().to_pylist()
-            found += [
+            gaps = snapshot.query(_PAUSES, [since, alarm.silent_s]).arrow().to_pylist()
+            occurrences += [
                 Current(alarm, row["device"], "", row["came"], row["next_came"])
-                for row in pauses
-                if alarm.watches(row["device"], known(row["device"]))
+                for row in gaps
+                if alarm.watches(row["device"], device_details(row["device"]))
             ]
-    return sorted(found, key=lambda one: one.since)
+    return sorted(occurrences, key=lambda occurrence: occurrence.since)

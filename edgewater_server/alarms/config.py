@@ -1,6 +1,8 @@
-"""The alarms, receivers and results of a settings file, read and checked; docs/alarms.md has its grammar.
+"""Parse and validate the alarm rules, receivers and results of a settings file. docs/alarms.md describes the format.
 
-**Delivery**: the file is taken whole or not at all. **Bounds**: ALARMS_MAX alarms, RECEIVERS_MAX receivers.
+Guarantees: a file with any error is rejected completely.
+
+Limits: ALARMS_MAX alarm rules and RECEIVERS_MAX receivers.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ __all__ = ["HOME_ASSISTANT", "Rules"]
 ALARMS_MAX = 10_000
 RECEIVERS_MAX = 1000
 HOME_ASSISTANT = "[home_assistant]"
-"""Its name among the receivers."""
+"""The receiver name under which Home Assistant's messages are queued."""
 _KINDS = ("mail", "chat", "http", "mqtt", "kafka", "file", "python")
 _RECEIVER_KEYS = (*_KINDS, "server", "text", "over", "json", "per_hour", "quiet", "keep", "secret")
 _CHOOSING = ("device", "site", "label")
@@ -44,7 +46,7 @@ _CONDITIONS = {
     "sql": ("sql", "for", "ends_after"),
     "table": ("table", "ends_after"),
 }
-"""Condition -> the keys that go with it."""
+"""The keys that may be used with each condition."""
 _KEYS = tuple(dict.fromkeys([*_OF_ALL, *(key for keys in _CONDITIONS.values() for key in keys)]))
 _FIELDS = ("name", "device", "site", "reading", "value", "unit", "bound", "since")
 _WITHIN_S_MAX = 3600
@@ -52,15 +54,19 @@ _OFTEN_S = 5.0
 
 
 class Rules:
-    """What a file says. SettingsError with file and line for the first mistake."""
+    """The alarm rules, receivers and results of one settings file.
+
+    The constructor raises SettingsError for the first error, with the file and the line.
+    """
 
     def __init__(self, file: Path) -> None:
         document = TomlFile.read(file)
         top = TomlTable(document, document.tables, None)
-        to, alarms = top.table("to"), top.tables("alarms", _KEYS)
+        receiver_tables = top.table("to")
+        alarms = top.tables("alarms", _KEYS)
         if not (alarms or "results" in top or "home_assistant" in top):
-            raise SettingsError(f"{file} has no [[alarms]] table; docs/alarms.md has one to begin with")
-        if len(alarms) > ALARMS_MAX or len(to.values) > RECEIVERS_MAX:
+            raise SettingsError(f"{file} has no [[alarms]] table; see docs/alarms.md for an example")
+        if len(alarms) > ALARMS_MAX or len(receiver_tables.values) > RECEIVERS_MAX:
             raise SettingsError(f"{file}: at most {ALARMS_MAX} alarms and {RECEIVERS_MAX} receivers are allowed")
         self._folder = file.parent
         self.zone = _zone(top.table("alarm", ("timezone",)))
@@ -68,19 +74,22 @@ class Rules:
         _reference(mail, "password")
         self.mail = {key: mail.text(key) for key in mail.values}
         self.functions: dict[str, Callable[[list[dict[str, Any]]], object]] = {}
-        self.receivers = {name: self._receiver(name, to.table(name, _RECEIVER_KEYS)) for name in to.values}
+        self.receivers = {
+            name: self._receiver(name, receiver_tables.table(name, _RECEIVER_KEYS)) for name in receiver_tables.values
+        }
         self.alarms: dict[str, Alarm] = {}
         for table in alarms:
             alarm = self._alarm(table)
             if self.alarms.setdefault(alarm.name, alarm) is not alarm:
-                table.wrong(f"there are two alarms {quoted(alarm.name)}; rename one", "name")
+                table.wrong(f"there are two alarms named {quoted(alarm.name)}; rename one", "name")
         self.results = [
-            one for table in top.tables("results", ("table", "to", "where")) for one in self._results(table)
+            result for table in top.tables("results", ("table", "to", "where")) for result in self._results(table)
         ]
         self.home_assistant: Chosen | None = None
         if "home_assistant" in top:
             table = top.table("home_assistant", ("server", "prefix", *_CHOOSING))
-            self.home_assistant, prefix = _chosen(table), table.text("prefix") or "homeassistant"
+            self.home_assistant = _chosen(table)
+            prefix = table.text("prefix") or "homeassistant"
             self.receivers[HOME_ASSISTANT] = Receiver(HOME_ASSISTANT, "mqtt", (prefix,), server=_broker(table))
 
     def _hours(self, table: TomlTable, key: str) -> Hours | None:
@@ -95,7 +104,8 @@ class Rules:
         kinds = [kind for kind in _KINDS if kind in table]
         if len(kinds) != 1:
             table.wrong(f"[to.{name}] needs one of {', '.join(_KINDS)}")
-        kind, is_person = kinds[0], kinds[0] in ("mail", "chat")
+        kind = kinds[0]
+        is_person = kind in ("mail", "chat")
         if kind == "mail" and not {"server", "from"} <= self.mail.keys():
             table.wrong("mail needs a section [mail] with server and from", "mail")
         per_hour = table.values.get("per_hour", 6 if is_person else 0)
@@ -103,11 +113,11 @@ class Rules:
             table.wrong(f"per_hour is {quoted(per_hour)}; write a whole number", "per_hour")
         server, text, over = map(table.text, ("server", "text", "over"))
         if (kind in ("mqtt", "kafka")) != bool(server):
-            table.wrong("mqtt and kafka need server = ..., and no other does")
+            table.wrong("mqtt and kafka need server = ..., and other receivers must not have it")
         if bool(text) != bool(over) or (over and kind != "mqtt"):
-            table.wrong("text and over go together, with mqtt")
+            table.wrong("text and over must be set together, and only with mqtt")
         if (key := "json" if is_person else "quiet") in table:
-            table.wrong(f"{key} does not go with {kind}", key)
+            table.wrong(f"{key} cannot be used with {kind}", key)
         if kind == "python":
             self.functions[name] = self._function(table)
         return Receiver(
@@ -125,35 +135,36 @@ class Rules:
         )
 
     def _function(self, table: TomlTable) -> Any:
-        places = table.texts("python")
-        file, _, function = places[0].rpartition(":") if len(places) == 1 else ("", "", "")
+        targets = table.texts("python")
+        file, _, function = targets[0].rpartition(":") if len(targets) == 1 else ("", "", "")
         if not file:
             table.wrong('write the file and its function: python = "to_postgres.py:store"', "python")
         with table.reading("python"):
-            found = getattr(load_module(self._folder / file), function, None)
-        if not callable(found):
+            loaded = getattr(load_module(self._folder / file), function, None)
+        if not callable(loaded):
             table.wrong(f"{file} has no function {function}", "python")
-        return found
+        return loaded
 
     def _to(self, table: TomlTable, name: str) -> tuple[str, ...]:
         if "to" not in table:
             names = ", ".join(self.receivers) or "none yet"
-            table.wrong(f"{quoted(name)} tells nobody: add to = ... (there are {names}), or to = [] to list it")
+            table.wrong(f"{quoted(name)} has no receiver: add to = ... (defined: {names}), or to = [] to only list it")
         for receiver in table.texts("to"):
             if receiver not in self.receivers:
-                meant = nearest(receiver, self.receivers, f"write a section [to.{receiver}]; there are")
-                table.wrong(f"there is no receiver {quoted(receiver)}; {meant}", "to")
+                suggestion = nearest(receiver, self.receivers, f"write a section [to.{receiver}]; there are")
+                table.wrong(f"there is no receiver {quoted(receiver)}; {suggestion}", "to")
         return tuple(dict.fromkeys(table.texts("to")))
 
     def _results(self, table: TomlTable) -> list[Result]:
-        name, where = table.text("table").lower(), table.text("where") or "true"
+        name = table.text("table").lower()
+        where = table.text("where") or "true"
         if not name:
-            table.wrong('which table? Write table = "..."')
+            table.wrong('the table is missing; write table = "..."')
         with table.reading("where"):
             tree_of(name, f"SELECT 1 WHERE ({where}\n)")
         for receiver in self._to(table, name):
             if self.receivers[receiver].is_person or self.receivers[receiver].over:
-                table.wrong(f"{receiver} takes alarms, not rows; write an alarm with table = {quoted(name)}", "to")
+                table.wrong(f"{receiver} accepts alarms, not rows; write an alarm with table = {quoted(name)}", "to")
         return [Result(name, receiver, where) for receiver in self._to(table, name)]
 
     def _alarm(self, table: TomlTable) -> Alarm:
@@ -161,18 +172,18 @@ class Rules:
             table.wrong('this alarm has no name; write name = "..."')
         conditions = {keys: key for key, keys in _CONDITIONS.items() if key in table}
         if len(conditions) != 1:
-            table.wrong("an alarm has one condition: above and below, rises, falls, silent, sql or table")
+            table.wrong("an alarm needs exactly one condition: above and below, rises, falls, silent, sql or table")
         ((keys, condition),) = conditions.items()
         for key in table.values:
             if key not in keys and key not in _OF_ALL:
-                table.wrong(f"{key} does not go with {condition}", key)
+                table.wrong(f"{key} cannot be used with {condition}", key)
         if "reading" in keys and not table.text("reading"):
-            table.wrong('which reading? Write reading = "..."')
+            table.wrong('the reading is missing; write reading = "..."')
         for field in FIELD.findall(table.text("text")):
             if condition != "sql" and field not in _FIELDS and not field.startswith("label."):
                 table.wrong(f"there is no field {{{field}}}; {nearest(field, _FIELDS, 'there are')}", "text")
-        own = _limit(table) if keys == _OF_LIMITS else _silence(table) if condition == "silent" else _asked(table)
-        of_all: dict[str, Any] = {
+        specific = _limit(table) if keys == _OF_LIMITS else _silence(table) if condition == "silent" else _asked(table)
+        common: dict[str, Any] = {
             "name": name,
             "to": self._to(table, name),
             "severity": table.text("severity", "warning", "info", "critical"),
@@ -183,30 +194,36 @@ class Rules:
             "ends_after_s": _seconds(table, "ends_after"),
             "text": table.text("text"),
         }
-        return Alarm(**of_all | own)
+        return Alarm(**common | specific)
 
 
 def _limit(table: TomlTable) -> dict[str, Any]:
-    found: dict[str, Any] = {"kind": "limit", "registered": (), "holds": table.flag("holds")}
-    for limit, own, key, worse in (("above", "high", "ends_below", 1), ("below", "low", "ends_above", -1)):
-        if table.values.get(limit) == own:
-            found["registered"] += (own,)
+    fields: dict[str, Any] = {"kind": "limit", "registered": (), "holds": table.flag("holds")}
+    for limit, registry_limit, key, direction in (
+        ("above", "high", "ends_below", 1),
+        ("below", "low", "ends_above", -1),
+    ):
+        if table.values.get(limit) == registry_limit:
+            fields["registered"] += (registry_limit,)
         else:
-            found[limit] = table.number(limit)
-        ends, begins = found.setdefault(key, table.number(key)), found.get(limit)
-        if ends is not None and limit not in table:
+            fields[limit] = table.number(limit)
+        clears_at = fields.setdefault(key, table.number(key))
+        threshold = fields.get(limit)
+        if clears_at is not None and limit not in table:
             table.wrong(f"{key} needs {limit}", key)
-        if ends is not None and begins is not None and (ends - begins) * worse > 0:
-            table.wrong(f"{key} = {ends:g} is beyond the limit {begins:g}: it would end while it lasts", key)
-    if found["holds"] and "ends_after" in table:
-        table.wrong("ends_after does not go with holds", "ends_after")
+        if clears_at is not None and threshold is not None and (clears_at - threshold) * direction > 0:
+            table.wrong(
+                f"{key} = {clears_at:g} is beyond the limit {threshold:g}: the alarm would clear too early", key
+            )
+    if fields["holds"] and "ends_after" in table:
+        table.wrong("ends_after cannot be used with holds", "ends_after")
     if "times" in table:
         times = re.fullmatch(r"(\d\d?) of (\d\d?)", table.text("times"))
         if times is None or not 1 <= int(times[1]) <= int(times[2]) <= 60 or "for" in table or "holds" in table:
-            table.wrong('write times = "3 of 5", of 60 at most, and without for and holds', "times")
-        found["times"] = int(times[1]), int(times[2])
+            table.wrong('write times = "3 of 5" (at most 60 values), and do not combine it with for or holds', "times")
+        fields["times"] = int(times[1]), int(times[2])
     words = [f"{key} {table.values[key]}" for key in ("above", "below", "for", "times") if key in table]
-    return found | {"condition": " ".join([table.text("reading"), *words])}
+    return fields | {"condition": " ".join([table.text("reading"), *words])}
 
 
 def _silence(table: TomlTable) -> dict[str, Any]:
@@ -214,8 +231,8 @@ def _silence(table: TomlTable) -> dict[str, Any]:
     together = table.text("together") or "site"
     if together not in ("site", "none") and not together.startswith("label."):
         table.wrong(f'together is {quoted(together)}; write "site", "label.NAME" or "none"', "together")
-    words = "silent for longer than usual" if silent_s is None else f"silent for {silent_s:g} s"
-    return {"kind": "silence", "silent_s": silent_s, "together": together, "condition": words}
+    description = "silent for longer than usual" if silent_s is None else f"silent for {silent_s:g} s"
+    return {"kind": "silence", "silent_s": silent_s, "together": together, "condition": description}
 
 
 def _asked(table: TomlTable) -> dict[str, Any]:
@@ -225,21 +242,23 @@ def _asked(table: TomlTable) -> dict[str, Any]:
             tree_of("the query", sql)
         return {"kind": "asked", "sql": sql, "condition": "a query"}
     if "table" in table:
-        if not (lasts_s := _seconds(table, "ends_after")):
-            table.wrong('how long does a row count? Write ends_after = "1d"', "table")
-        sql, words = table_sql(table.text("table"), lasts_s), f"a row in {table.text('table')}"
-        return {"kind": "asked", "sql": sql, "every_s": _OFTEN_S, "ends_after_s": 0.0, "condition": words}
-    how = "rises" if "rises" in table else "falls"
-    by, within_s = table.number(how) or 0.0, _seconds(table, "within")
+        if not (duration_s := _seconds(table, "ends_after")):
+            table.wrong('specify how long a row keeps the alarm open: ends_after = "1d"', "table")
+        sql = table_sql(table.text("table"), duration_s)
+        description = f"a row in {table.text('table')}"
+        return {"kind": "asked", "sql": sql, "every_s": _OFTEN_S, "ends_after_s": 0.0, "condition": description}
+    direction = "rises" if "rises" in table else "falls"
+    by = table.number(direction) or 0.0
+    within_s = _seconds(table, "within")
     if not (0 < within_s <= _WITHIN_S_MAX and 0 <= by < float("inf")):
-        table.wrong(f'write {how} = 5 and within = "10m", of an hour at most', how)
-    words = f"{how} by more than {by:g} within {table.text('within')}"
+        table.wrong(f'write {direction} = 5 and within = "10m" (at most one hour)', direction)
+    description = f"{direction} by more than {by:g} within {table.text('within')}"
     return {
         "kind": "asked",
-        "sql": change_sql(table.text("reading"), by, within_s, rises=how == "rises"),
+        "sql": change_sql(table.text("reading"), by, within_s, rises=direction == "rises"),
         "every_s": min(_OFTEN_S, within_s / 4),
-        "condition": f"{table.text('reading')} {words}",
-        "text": table.text("text") or f"{{name}}: {{reading}} {words}, to {{value}} {{unit}}",
+        "condition": f"{table.text('reading')} {description}",
+        "text": table.text("text") or f"{{name}}: {{reading}} {description}, to {{value}} {{unit}}",
     }
 
 
@@ -247,7 +266,7 @@ def _chosen(table: TomlTable) -> Chosen:
     labels = table.table("label")
     patterns = [(key, table.texts(key)) for key in ("device", "site")]
     patterns += [(f"label.{name}", labels.texts(name)) for name in labels.values]
-    return Chosen(tuple(one for one in patterns if one[1]))
+    return Chosen(tuple(pattern for pattern in patterns if pattern[1]))
 
 
 def _seconds(table: TomlTable, key: str) -> float:
@@ -266,7 +285,7 @@ def _zone(table: TomlTable) -> ZoneInfo | None:
         table.wrong(f'there is no time zone {quoted(name)}; write it like "Europe/Vienna"', "timezone")
 
 
-_WRITTEN_OUT = 'is written out, and this file is copied and shown; use "file:PATH" or "env:NAME"'
+_WRITTEN_OUT = 'is in plain text, but this file gets copied and displayed; use "file:PATH" or "env:NAME"'
 
 
 def _reference(table: TomlTable, key: str) -> str:

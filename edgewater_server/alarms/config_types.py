@@ -1,4 +1,4 @@
-"""What a settings file declares: alarms, receivers, and results that go out."""
+"""The types that an alarms file is parsed into, and helpers for its secrets and text templates."""
 
 from __future__ import annotations
 
@@ -24,32 +24,35 @@ FIELD = re.compile(r"\{([\w.]+)\}")
 _FIELD_CHARACTERS_MAX = 200
 
 Known = Callable[[str], Mapping[str, str]]
-"""What the register has of a device."""
+"""A function that returns the values that the device registry has for a device."""
 
 
 def secret(reference: str) -> str:
-    """What `env:NAME` or `file:PATH` leads to; any other text is itself. StopError, which names no secret."""
-    kind, _, place = reference.partition(":")
+    """Return the secret that `env:NAME` or `file:PATH` refers to. Return any other string unchanged.
+
+    Raise StopError if the secret cannot be read. The error message never contains the secret.
+    """
+    kind, _, location = reference.partition(":")
     if f"{kind}:" not in REFERENCES:
         return reference
     if kind == "env":
-        if place not in os.environ:
-            raise StopError(f"there is no environment variable {place}; set it where the alarms run")
-        return os.environ[place]
+        if location not in os.environ:
+            raise StopError(f"there is no environment variable {location}; set it for the alarms service")
+        return os.environ[location]
     try:
-        return Path(place).expanduser().read_text("utf-8").strip()
+        return Path(location).expanduser().read_text("utf-8").strip()
     except OSError as error:
-        raise StopError(f"{place} cannot be read: {error.strerror}") from None
+        raise StopError(f"{location} cannot be read: {error.strerror}") from None
 
 
 def shown(text: str) -> str:
-    """Text of others as a field of a message."""
+    """Escape and shorten untrusted text for use in a notification."""
     return escaped(text)[:_FIELD_CHARACTERS_MAX]
 
 
-def filled(pattern: str, fields: Mapping[str, str], cleaned: Callable[[str], str] = shown) -> str:
-    """`pattern` with each `{field}` that there is; what is filled in is not looked at again."""
-    return FIELD.sub(lambda found: cleaned(fields[found[1]]) if found[1] in fields else found[0], pattern)
+def filled(pattern: str, fields: Mapping[str, str], sanitize: Callable[[str], str] = shown) -> str:
+    """Replace each `{field}` in `pattern` that `fields` has a value for. Inserted values are not expanded again."""
+    return FIELD.sub(lambda match: sanitize(fields[match[1]]) if match[1] in fields else match[0], pattern)
 
 
 @functools.cache
@@ -59,23 +62,29 @@ def _matches(patterns: tuple[str, ...]) -> Callable[[str], object]:
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """Devices by patterns for `device`, `site` and `label.NAME`, all of which must fit."""
+    """Selects devices by glob patterns for `device`, `site` and `label.NAME`. Each given key must match."""
 
     patterns: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
-    def __call__(self, device: str, known: Mapping[str, str]) -> bool:
-        """Whether `device`, of which the register has `known`, is one of them."""
-        return all(_matches(any_of)(device if key == "device" else known.get(key, "")) for key, any_of in self.patterns)
+    def __call__(self, device: str, details: Mapping[str, str]) -> bool:
+        """Return True if `device`, whose registry values are `details`, is selected."""
+        return all(
+            _matches(any_of)(device if key == "device" else details.get(key, "")) for key, any_of in self.patterns
+        )
 
     @property
     def named(self) -> set[str]:
-        """The devices that are written out."""
+        """The device names that are given without wildcards."""
         return {name for name in dict(self.patterns).get("device", ()) if not re.search(r"[*?\[]", name)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Alarm:
-    """One of `[[alarms]]`, or Edgewater's `own`; docs/alarms.md has the meaning of each."""
+    """An `[[alarms]]` entry, or one of Edgewater's built-in rules. docs/alarms.md explains the settings.
+
+    `kind` is a stored value: "limit" is a threshold rule, "silence" a no-data rule, "asked" a query rule, and "own" a
+    built-in rule.
+    """
 
     name: str
     kind: Literal["limit", "silence", "asked", "own"]
@@ -90,38 +99,40 @@ class Alarm:
     above: float | None = None
     below: float | None = None
     registered: tuple[str, ...] = ()
-    """Which of the device's own limits count: `high`, `low`."""
+    """The thresholds (`high`, `low`) that are taken from the device registry."""
     ends_below: float | None = None
     ends_above: float | None = None
     times: tuple[int, int] | None = None
     holds: bool = False
     silent_s: float | None = None
-    """None: longer than usual."""
+    """How long a device may be silent. None derives the time from the device's usual interval."""
     together: str = "site"
     sql: str = ""
     every_s: float = 60.0
     condition: str = ""
-    """In words."""
+    """A description of the condition, for display."""
 
-    def for_device(self, known: Mapping[str, str]) -> Alarm:
-        """With the limits that the register has of a device."""
+    def for_device(self, details: Mapping[str, str]) -> Alarm:
+        """Return this rule with the thresholds from a device's registry values filled in."""
         if not self.registered:
             return self
-        own = {name: float(text) for name in self.registered if (text := known.get(f"{self.reading}.{name}"))}
-        return replace(self, above=own.get("high", self.above), below=own.get("low", self.below), registered=())
+        thresholds = {name: float(text) for name in self.registered if (text := details.get(f"{self.reading}.{name}"))}
+        return replace(
+            self, above=thresholds.get("high", self.above), below=thresholds.get("low", self.below), registered=()
+        )
 
     def counts_at(self, at: datetime) -> bool:
-        """Whether the time is within its hours."""
+        """Return True if `at` is within the rule's `hours`."""
         return self.hours is None or at in self.hours
 
     def beyond(self, value: float) -> float | None:
-        """The limit that `value` is beyond; None: it is not."""
+        """Return the threshold that `value` is above or below, or None if the value is in range."""
         if self.above is not None and value > self.above:
             return self.above
         return self.below if self.below is not None and value < self.below else None
 
     def is_over(self, value: float) -> bool:
-        """Whether `value` ends it."""
+        """Return True if `value` is in range and has also passed the hysteresis threshold, if there is one."""
         return (
             self.beyond(value) is None
             and (self.ends_below is None or value <= self.ends_below)
@@ -131,7 +142,11 @@ class Alarm:
 
 @dataclass(frozen=True, slots=True)
 class Receiver:
-    """One of `[to.NAME]`: where its messages go, as its `kind` has it, and how many an hour at most (0: all)."""
+    """A `[to.NAME]` section: a destination for notifications.
+
+    `places` holds addresses, URLs, topics or paths, depending on `kind`. `per_hour` is the rate limit, and 0 means no
+    limit.
+    """
 
     name: str
     kind: str
@@ -141,20 +156,21 @@ class Receiver:
     server: str = ""
     text: str = ""
     over: str = ""
-    """In place of JSON: what is published when an alarm begins, and when none lasts any more."""
+    """If set, `text` is published instead of JSON when an alarm is raised, and `over` when no alarm is open any more.
+    """
     json: Mapping[str, Any] | None = None
     quiet: Hours | None = None
     keep_s: float = 86_400.0
 
     @property
     def is_person(self) -> bool:
-        """Somebody who reads, for whom messages are joined."""
+        """True for mail and chat. Their notifications are combined into one message."""
         return self.kind in ("mail", "chat")
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """One of `[[results]]`, for one of its receivers."""
+    """A `[[results]]` entry, paired with one of its receivers."""
 
     table: str
     receiver: str

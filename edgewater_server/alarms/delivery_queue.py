@@ -1,10 +1,16 @@
-"""When what waits is sent. Each try is a thread, so that a receiver that hangs holds up nobody else.
+"""Decide when pending notifications are sent and retried.
 
-Programs get each message by itself, in order. People get one at a time: what comes within COMPANY_S, in their quiet
-hours, or while they have had their messages of the hour, is joined into the next, without what is outdated by then.
+Each delivery attempt runs in its own thread, so a receiver that hangs does not delay the others.
 
-**Delivery**: at least once, with an id. What fails is tried again with growing pauses, until the receiver's `keep`;
-what a program refuses for its content is put aside. **Bounds**: PIECE messages of a receiver at a time.
+Programs receive each message separately and in order. People (mail and chat) receive combined messages. Notifications
+that arrive within BATCH_DELAY_S, during quiet hours, or after the hourly limit is reached go into the next message.
+Those that are obsolete by then are left out.
+
+Guarantees: delivery is at least once, and each message has an id. Failures are retried with backoff. While a receiver
+fails, the messages of closed alarms are dropped after its `keep` time. A message that a program rejects for its content
+is not retried.
+
+Limits: BATCH_MESSAGES_MAX messages per receiver and attempt.
 """
 
 from __future__ import annotations
@@ -35,7 +41,7 @@ _HOUR_S = 3600.0
 
 
 class _Try(threading.Thread):
-    """`answers` come one by one; `error` is why there are no more."""
+    """Sends messages to one receiver. It appends each outcome to `answers`, and sets `error` on failure."""
 
     def __init__(self, rules: Rules, receiver: Receiver, messages: list[Message]) -> None:
         super().__init__(name=f"to-{receiver.name}", daemon=True)
@@ -50,18 +56,19 @@ class _Try(threading.Thread):
             for answer in self._sending:
                 self.answers.append(answer)
                 self.moved_s = time.monotonic()
-        except BaseException as error:  # noqa: BLE001 - whatever a server makes its library raise is its problem
+        except BaseException as error:  # noqa: BLE001 - any error of a client library is a failed delivery
             self.error = error
 
 
 class _Queue:
-    """How one receiver is doing."""
+    """The backoff, the rate limit and the running attempt of one receiver."""
 
     def __init__(self) -> None:
         self.pauses = Backoff(*_PAUSES)
         self.again_at_s = 0.0
         self.sent_s = {False: deque[float](), True: deque[float]()}
-        """Critical messages have an allowance of their own, so that little things cannot use it up."""
+        """The send times, keyed by whether the message was critical. Minor alarms cannot use up the critical allowance.
+        """
         self.trying: _Try | None = None
 
     def has_room(self, receiver: Receiver, *, critical: bool) -> bool:
@@ -72,98 +79,115 @@ class _Queue:
 
 
 class Sender:
-    """For one thread. `problems` is receiver -> since when it fails, and why."""
+    """Starts delivery attempts and collects their outcomes. It is not thread-safe.
+
+    `problems` maps each failing receiver to the time of its first failure and the latest reason.
+    """
 
     def __init__(self) -> None:
         self._queues = defaultdict[str, _Queue](_Queue)
         self.problems: dict[str, tuple[datetime, str]] = {}
 
     def wait(self, timeout_s: float) -> None:
-        """Until the tries that are under way are over."""
+        """Wait for the running attempts to finish, for at most `timeout_s` in total."""
         until_s = time.monotonic() + timeout_s
         for queue in self._queues.values():
             if queue.trying is not None:
                 queue.trying.join(max(0.0, until_s - time.monotonic()))
 
     def collect(self, messages: Messages, now: datetime) -> None:
-        """Take what came of the tries."""
+        """Record the outcomes of the attempts in the outbox, and schedule a retry after each failure."""
         for name, queue in self._queues.items():
-            if (trying := queue.trying) is None:
+            if (attempt := queue.trying) is None:
                 continue
-            is_over = not trying.is_alive()
-            while trying.answers:
-                messages.answered(*trying.answers.popleft(), now)
-            if not is_over:
-                if time.monotonic() > trying.moved_s + _HANGS_S:
-                    self._fails(name, "it does not answer", now)
+            is_finished = not attempt.is_alive()
+            while attempt.answers:
+                messages.answered(*attempt.answers.popleft(), now)
+            if not is_finished:
+                if time.monotonic() > attempt.moved_s + _HANGS_S:
+                    self._fails(name, "no response", now)
                 continue
             queue.trying = None
-            if trying.error is None:
+            if attempt.error is None:
                 self.problems.pop(name, None)
                 queue.pauses.reset()
-                queue.sent_s[trying.is_critical].append(time.monotonic())
+                queue.sent_s[attempt.is_critical].append(time.monotonic())
             else:
-                self._fails(name, reason_of(trying.error), now)
-                asked_s = min(trying.error.after_s, _HOUR_S) if isinstance(trying.error, LaterError) else 0.0
-                queue.again_at_s = time.monotonic() + max(queue.pauses.next_s(), asked_s)
+                self._fails(name, reason_of(attempt.error), now)
+                retry_after_s = min(attempt.error.after_s, _HOUR_S) if isinstance(attempt.error, LaterError) else 0.0
+                queue.again_at_s = time.monotonic() + max(queue.pauses.next_s(), retry_after_s)
 
-    def _fails(self, name: str, why: str, now: datetime) -> None:
-        since, before = self.problems.get(name, (now, ""))
-        self.problems[name] = since, why
-        if why != before:
-            _log.warning("[to.%s]: %s", name, why)
+    def _fails(self, name: str, reason: str, now: datetime) -> None:
+        since, previous_reason = self.problems.get(name, (now, ""))
+        self.problems[name] = since, reason
+        if reason != previous_reason:
+            _log.warning("[to.%s]: %s", name, reason)
 
-    def turn(self, rules: Rules, messages: Messages, book: Book, now: datetime) -> None:
-        """Begin to send what is due."""
+    def turn(self, rules: Rules, messages: Messages, tracker: Book, now: datetime) -> None:
+        """Start an attempt for each idle receiver that has messages due."""
         for name, waiting in messages.waiting.items():
-            queue, receiver = self._queues[name], rules.receivers.get(name)
+            queue = self._queues[name]
+            receiver = rules.receivers.get(name)
             if receiver is None:
                 self.problems.pop(name, None)
-                for one in [*waiting.values()]:
-                    messages.answered(one, "dropped: there is no such receiver any more", now)
+                for message in [*waiting.values()]:
+                    messages.answered(message, "dropped: there is no such receiver any more", now)
             elif waiting and queue.trying is None and time.monotonic() >= queue.again_at_s:
-                due = _due(receiver, queue, [*waiting.values()], book, now)
-                for one, why in self._needless(receiver, due, book, now):
-                    messages.answered(one, why, now)
-                if due := [one for one in due if one.id in waiting][:PIECE]:
+                due = _due(receiver, queue, [*waiting.values()], tracker, now)
+                for message, reason in self._needless(receiver, due, tracker, now):
+                    messages.answered(message, reason, now)
+                if due := [message for message in due if message.id in waiting][:PIECE]:
                     queue.trying = _Try(rules, receiver, due)
                     queue.trying.start()
 
-    def _needless(self, receiver: Receiver, due: list[Message], book: Book, now: datetime) -> list[tuple[Message, str]]:
-        """What does not matter any more, each with why."""
-        found = []
-        alarms = [one for one in due if one.through is None]
-        events = {(one.fields["number"], one.fields["event"]): one for one in alarms if one.fields["number"]}
-        lit = _lit(receiver, book) if receiver.over else set()
-        for one in alarms:
-            number, event = one.fields["number"], one.fields["event"]
-            began = events.get((number, "raised"))
+    def _needless(
+        self, receiver: Receiver, due: list[Message], tracker: Book, now: datetime
+    ) -> list[tuple[Message, str]]:
+        """Return the messages that no longer need to be sent, each with the reason."""
+        obsolete = []
+        alarms = [message for message in due if message.through is None]
+        events = {
+            (message.fields["number"], message.fields["event"]): message
+            for message in alarms
+            if message.fields["number"]
+        }
+        active_topics = _lit(receiver, tracker) if receiver.over else set()
+        for message in alarms:
+            number, event = message.fields["number"], message.fields["event"]
+            raised = events.get((number, "raised"))
             is_over = (number, "ended") in events or (number, "taken back") in events
-            # Only alarms of which it knows nothing, and that are over: the rest still matters.
-            is_stale = is_over and began is not None and (now - began.made_at).total_seconds() > receiver.keep_s
+            # Drop only closed alarms that the receiver was never notified of. All other messages still matter.
+            is_stale = is_over and raised is not None and (now - raised.made_at).total_seconds() > receiver.keep_s
             if is_stale and receiver.name in self.problems:
-                found.append((one, f"dropped, over and too old: {self.problems[receiver.name][1]}"))
-            elif receiver.is_person and began is not None and (number, "taken back") in events:
-                found.append((one, "taken back before it was sent"))
+                obsolete.append((message, f"dropped, over and too old: {self.problems[receiver.name][1]}"))
+            elif receiver.is_person and raised is not None and (number, "taken back") in events:
+                obsolete.append((message, "taken back before it was sent"))
             elif receiver.is_person and event == "raised" and is_over:
-                found.append((one, "over before it was sent"))
-            elif event != "raised" and any(topic_of(place, one.fields) in lit for place in receiver.places):
-                found.append((one, "another alarm lasts"))
-        return found
+                obsolete.append((message, "over before it was sent"))
+            elif event != "raised" and any(
+                topic_of(pattern, message.fields) in active_topics for pattern in receiver.places
+            ):
+                obsolete.append((message, "another alarm lasts"))
+        return obsolete
 
 
-def _due(receiver: Receiver, queue: _Queue, waiting: list[Message], book: Book, now: datetime) -> list[Message]:
+def _due(receiver: Receiver, queue: _Queue, waiting: list[Message], tracker: Book, now: datetime) -> list[Message]:
+    """Return the messages that may be sent now, given rate limits, quiet hours, mutes and the batching delay."""
     if not receiver.is_person:
-        # Alarms before rows of tables, of which there may be many.
+        # Alarms go before exported rows, because there may be many rows.
         return (
-            sorted(waiting, key=lambda one: one.through is not None) if queue.has_room(receiver, critical=False) else []
+            sorted(waiting, key=lambda message: message.through is not None)
+            if queue.has_room(receiver, critical=False)
+            else []
         )
     is_quiet = receiver.quiet is not None and now in receiver.quiet
-    room = {True: queue.has_room(receiver, critical=True), False: queue.has_room(receiver, critical=False)}
+    has_allowance = {True: queue.has_room(receiver, critical=True), False: queue.has_room(receiver, critical=False)}
     due = [
-        one
-        for one in waiting
-        if room[_is_critical(one)] and (_is_critical(one) or not is_quiet) and book.muted.get(one.whose, now) <= now
+        message
+        for message in waiting
+        if has_allowance[_is_critical(message)]
+        and (_is_critical(message) or not is_quiet)
+        and tracker.muted.get(message.whose, now) <= now
     ]
     return due if due and (now - due[0].made_at).total_seconds() >= COMPANY_S else []
 
@@ -172,11 +196,11 @@ def _is_critical(message: Message) -> bool:
     return message.fields.get("severity") == "critical"
 
 
-def _lit(receiver: Receiver, book: Book) -> set[str]:
-    """The topics of a state, as of a lamp, that an open alarm needs."""
+def _lit(receiver: Receiver, tracker: Book) -> set[str]:
+    """Return the receiver's state topics (a warning lamp, for example) that an open alarm keeps switched on."""
     return {
-        topic_of(place, {"device": one.device, "reading": one.reading, "alarm": one.rule, "site": one.site})
-        for one in book.open.values()
-        if receiver.name in one.told.splitlines()
-        for place in receiver.places
+        topic_of(pattern, {"device": entry.device, "reading": entry.reading, "alarm": entry.rule, "site": entry.site})
+        for entry in tracker.open.values()
+        if receiver.name in entry.told.splitlines()
+        for pattern in receiver.places
     }

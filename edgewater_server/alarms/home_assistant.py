@@ -1,7 +1,9 @@
-"""`[home_assistant]`: each reading becomes a sensor of its device there, by Home Assistant's MQTT discovery.
+"""Publish each reading as a sensor in Home Assistant, using its MQTT discovery (`[home_assistant]`).
 
-**Delivery**: last values, retained; those that came while the broker was away are passed over. **Bounds**: a message
-for each reading in EVERY_S.
+Guarantees: only the latest values are published, as retained messages. Values that were superseded while the broker was
+unavailable are skipped.
+
+Limits: one message per reading every PUBLISH_INTERVAL_S.
 """
 
 from __future__ import annotations
@@ -26,47 +28,48 @@ _LAST = "r.device, r.name, r.epoch, max(r.seq) AS seq, epoch_us(max(r.ts)) AS at
 
 
 class HomeAssistant:
-    """Of the `chosen` devices, beginning with the last day's values."""
+    """Publishes the readings of the selected devices, starting with values received in the last 24 hours."""
 
-    def __init__(self, chosen: Chosen, prefix: str, now: datetime) -> None:
-        self._chosen = chosen
+    def __init__(self, device_filter: Chosen, prefix: str, now: datetime) -> None:
+        self._chosen = device_filter
         self._prefix = prefix
         self._rows = NewRows("readings", {})
         self._start = literal((now - timedelta(days=1)).isoformat())
         self._told_us: dict[str, int] = {}
         self._due_s = 0.0
 
-    def look(self, snapshot: Snapshot, known: Known, messages: Messages, now: datetime) -> None:
-        """Let new values wait, when those before are through."""
+    def look(self, snapshot: Snapshot, device_details: Known, messages: Messages, now: datetime) -> None:
+        """Queue the new values, unless earlier ones are still waiting to be delivered."""
         if messages.waiting[HOME_ASSISTANT] or time.monotonic() < self._due_s:
             return
         self._due_s = time.monotonic() + EVERY_S
 
-        def keep(topic: str, document: Any) -> None:
+        def enqueue(topic: str, document: Any) -> None:
             messages.add(Message(topic, HOME_ASSISTANT, now, {}, document, lambda *_: None, topic))
 
-        rest = f"""AND r.received_at >= {self._start}::TIMESTAMPTZ AND r.ts < r.received_at + INTERVAL 1 DAY
+        clauses = f"""AND r.received_at >= {self._start}::TIMESTAMPTZ AND r.ts < r.received_at + INTERVAL 1 DAY
             AND isfinite(r.value) AND r.device IS NOT NULL GROUP BY ALL"""
-        for batch in self._rows.select(snapshot, _LAST, rest):
+        for batch in self._rows.select(snapshot, _LAST, clauses):
             self._rows.passed(batch)
             for row in batch.to_pylist():
                 device, reading = row["device"], row["name"]
-                # Its ids have letters, digits and underscores only.
+                # Home Assistant's ids may contain only letters, digits and underscores.
                 sensor = f"edgewater_{hashlib.sha256(repr((device, reading)).encode()).hexdigest()[:16]}"
-                topic, registered = f"{self._prefix}/sensor/{sensor}", known(device)
-                if not self._chosen(device, registered) or row["at_us"] < self._told_us.get(sensor, row["at_us"]):
+                topic = f"{self._prefix}/sensor/{sensor}"
+                details = device_details(device)
+                if not self._chosen(device, details) or row["at_us"] < self._told_us.get(sensor, row["at_us"]):
                     continue
                 if sensor not in self._told_us:
-                    about = {"identifiers": [f"edgewater_{device}"], "name": registered.get("name", device)}
-                    unit = registered.get(f"{reading}.unit")
+                    device_info = {"identifiers": [f"edgewater_{device}"], "name": details.get("name", device)}
+                    unit = details.get(f"{reading}.unit")
                     config = {
                         "name": reading,
                         "unique_id": sensor,
                         "state_topic": f"{topic}/state",
-                        "device": about,
+                        "device": device_info,
                         "state_class": "measurement",
                         "origin": {"name": "Edgewater"},
                     }
-                    keep(f"{topic}/config", config | ({"unit_of_measurement": unit} if unit else {}))
+                    enqueue(f"{topic}/config", config | ({"unit_of_measurement": unit} if unit else {}))
                 self._told_us[sensor] = row["at_us"]
-                keep(f"{topic}/state", row["value"])
+                enqueue(f"{topic}/state", row["value"])

@@ -1,11 +1,13 @@
-"""Devices that are silent, by what bridges and mappings hear of them now.
+"""Evaluate no-data rules: find silent devices from the last-seen times that bridges and mappings report.
 
-A device counts from when all of them were there to hear it: a bridge or broker that was away makes nobody silent, nor
-does a worker that is behind. One that has a site is held back until another one there is heard after it was due, which
-proves that the site lives; where none is, the site as a whole is one alarm, and when it is back all its devices have
-their full time again.
+Silence is counted only from the time when all brokers, bridges and mappings were up. So neither their outage nor a
+lagging worker makes a device look silent.
 
-**Delivery**: from status files; a part that does not say how it is hears nothing.
+The alarm of a device that belongs to a site is delayed until another device there is seen after the first was due,
+which proves that the site is online. If none is seen, one alarm is raised for the whole site. When the site is back,
+the timeouts of all its devices restart.
+
+The input comes from status files. A service that does not report its status counts as disconnected.
 """
 
 from __future__ import annotations
@@ -25,98 +27,123 @@ from .occurrence import Current, Whose
 __all__ = ["Silences", "deaf_parts"]
 
 _NEVER_CAME_S = 3600.0
-"""What is usual for a device that was never heard."""
+"""The usual timeout of a device that has never been seen."""
 
 
 def deaf_parts(document: Mapping[str, Any]) -> list[str]:
-    """Those that should hear devices, and do not run or are not connected."""
-    bridges = {one["name"]: one for one in document["bridges"]}
-    hearing = ("bridge", "mqtt", "mapping", *bridges)
-    parts = [one for one in document["processes"] if one["name"].startswith(hearing)]
-    deaf = {one["name"] for one in parts if one["state"] != "running" or one.get("detail", "").startswith("MQTT")}
-    deaf |= {name for name, one in bridges.items() if any(each["state"] != "connected" for each in one["brokers"])}
-    return sorted(deaf) if parts else ["a bridge"]
+    """Return the services that should receive data from devices, but are not running or not connected."""
+    bridges = {service["name"]: service for service in document["bridges"]}
+    prefixes = ("bridge", "mqtt", "mapping", *bridges)
+    services = [service for service in document["processes"] if service["name"].startswith(prefixes)]
+    disconnected = {
+        service["name"]
+        for service in services
+        if service["state"] != "running" or service.get("detail", "").startswith("MQTT")
+    }
+    disconnected |= {
+        name
+        for name, service in bridges.items()
+        if any(broker["state"] != "connected" for broker in service["brokers"])
+    }
+    return sorted(disconnected) if services else ["a bridge"]
 
 
 class Silences:
-    """Those of one stack; `told` are those that were raised before."""
+    """Evaluates the no-data rules of one stack."""
 
-    def __init__(self, told: Iterable[Current] = ()) -> None:
+    def __init__(self, open_alarms: Iterable[Current] = ()) -> None:
         self._hears_since_s: float | None = None
         self._back_s: dict[tuple[str, str], float] = {}
-        """Alarm and site -> when that was heard again."""
-        self.go_on(told)
+        """The time at which a silent site was seen again, by rule name and site."""
+        self.go_on(open_alarms)
 
-    def go_on(self, told: Iterable[Current]) -> None:
-        """With these, after the rules have changed."""
-        self._silent: dict[Whose, Current] = {one.whose: one for one in told}
+    def go_on(self, open_alarms: Iterable[Current]) -> None:
+        """Continue from `open_alarms`, for example after the rules have changed."""
+        self._silent: dict[Whose, Current] = {occurrence.whose: occurrence for occurrence in open_alarms}
 
     def look(
-        self, document: Mapping[str, Any], alarms: Iterable[Alarm], known: Known, registered: Iterable[str] = ()
+        self,
+        document: Mapping[str, Any],
+        alarms: Iterable[Alarm],
+        device_details: Known,
+        registered: Iterable[str] = (),
     ) -> list[Current]:
-        """The silences of `alarms` by the status `document`: those that last, and those that are over since the last
-        look. `registered` are the devices that have to be there."""
+        """Return the no-data alarms that are open, and those that have ended since the last evaluation.
+
+        `document` is the stack's status. `registered` lists the devices that are expected even if they were never seen.
+        """
         if deaf_parts(document):
             self._hears_since_s = None
             return [*self._silent.values()]
         now_s = document["devices"].get("at", document["at"])
         since_s = self._hears_since_s = self._hears_since_s or document["at"]
-        devices = {one["device"]: one for one in document["devices"]["devices"] if one["seen_at"] is not None}
+        devices = {item["device"]: item for item in document["devices"]["devices"] if item["seen_at"] is not None}
         if document["devices"]["known"] > len(document["devices"]["devices"]):
-            since_s = now_s  # who is not listed may be heard all the same
-        seen = dict.fromkeys(registered, since_s) | {name: one["seen_at"] for name, one in devices.items()}
-        over = []
-        for alarm in (one for one in alarms if one.kind == "silence"):
+            since_s = now_s  # A device that is missing from the list may still be online.
+        last_seen = dict.fromkeys(registered, since_s) | {name: item["seen_at"] for name, item in devices.items()}
+        ended = []
+        for alarm in (item for item in alarms if item.kind == "silence"):
             sites = defaultdict[str, dict[str, float]](dict)
-            for name, at in seen.items():
-                if known(name).get("expected") != "no" and not (name in devices and devices[name]["ended"]):
-                    sites[known(name).get(alarm.together, "")][name] = at
-            over += self._over(alarm, devices, sites, known)
+            for name, at in last_seen.items():
+                if device_details(name).get("expected") != "no" and not (name in devices and devices[name]["ended"]):
+                    sites[device_details(name).get(alarm.together, "")][name] = at
+            ended += self._over(alarm, devices, sites, device_details)
             for site in sites if alarm.counts_at(_time(now_s)) else ():
-                self._judge(alarm, site, sites[site], devices, now_s, known)
-        return [*self._silent.values(), *over]
+                self._judge(alarm, site, sites[site], devices, now_s, device_details)
+        return [*self._silent.values(), *ended]
 
     def _over(
-        self, alarm: Alarm, devices: Mapping[str, Any], sites: Mapping[str, Mapping[str, float]], known: Known
+        self, alarm: Alarm, devices: Mapping[str, Any], sites: Mapping[str, Mapping[str, float]], device_details: Known
     ) -> list[Current]:
-        """Forget those that are over."""
-        over = []
-        for one in [one for one in self._silent.values() if one.alarm.name == alarm.name]:
-            names = [one.device] if one.device else sites.get(one.site, ())
+        """Remove and return the alarms whose device or site was seen again. Drop those that are no longer expected."""
+        ended = []
+        for occurrence in [occurrence for occurrence in self._silent.values() if occurrence.alarm.name == alarm.name]:
+            names = [occurrence.device] if occurrence.device else sites.get(occurrence.site, ())
             at = max((devices[name]["seen_at"] for name in names if name in devices), default=0.0)
-            if not names or known(one.device).get("expected") == "no":
-                del self._silent[one.whose]
-            elif at > one.since.timestamp() + 1:
-                over.append(replace(self._silent.pop(one.whose), until=_time(at)))
-                if one.site:
-                    self._back_s[alarm.name, one.site] = at
-        return over
+            if not names or device_details(occurrence.device).get("expected") == "no":
+                del self._silent[occurrence.whose]
+            elif at > occurrence.since.timestamp() + 1:
+                ended.append(replace(self._silent.pop(occurrence.whose), until=_time(at)))
+                if occurrence.site:
+                    self._back_s[alarm.name, occurrence.site] = at
+        return ended
 
     def _judge(
-        self, alarm: Alarm, site: str, seen: Mapping[str, float], devices: Mapping[str, Any], now_s: float, known: Known
+        self,
+        alarm: Alarm,
+        site: str,
+        last_seen: Mapping[str, float],
+        devices: Mapping[str, Any],
+        now_s: float,
+        device_details: Known,
     ) -> None:
-        """Raise what is silent at `site` by now."""
+        """Open an alarm for each overdue device of `site`, or one for the whole site."""
         from_s = max(self._hears_since_s or now_s, self._back_s.get((alarm.name, site), 0.0))
-        due = {name: max(at, from_s) + (alarm.silent_s or _usual_s(devices.get(name))) for name, at in seen.items()}
-        late = [name for name, at in due.items() if at < now_s and alarm.watches(name, known(name))]
+        due = {
+            name: max(at, from_s) + (alarm.silent_s or _usual_s(devices.get(name))) for name, at in last_seen.items()
+        }
+        late = [name for name, at in due.items() if at < now_s and alarm.watches(name, device_details(name))]
         if not late or (alarm.name, "", site, "") in self._silent:
             return
-        newest, together = max(seen.values()), bool(site) and len(seen) > 1
-        # Who comes only when something happens has no time by which its site would be due.
+        newest = max(last_seen.values())
+        together = bool(site) and len(last_seen) > 1
+        # A device that sends only on events has no deadline, so the site's alarm does not wait for it.
         if (
             together
             and newest <= max(due[name] for name in late)
             and not any(now_s <= at < math.inf for at in due.values())
         ):
-            found = [Current(alarm, "", "", _time(newest), site=site)]
+            occurrences = [Current(alarm, "", "", _time(newest), site=site)]
         else:
-            found = [Current(alarm, name, "", _time(seen[name])) for name in late if not together or newest > due[name]]
-        for one in found:
-            self._silent.setdefault(one.whose, one)
+            occurrences = [
+                Current(alarm, name, "", _time(last_seen[name])) for name in late if not together or newest > due[name]
+            ]
+        for occurrence in occurrences:
+            self._silent.setdefault(occurrence.whose, occurrence)
 
 
 def _usual_s(device: Mapping[str, Any] | None) -> float:
-    """The longest pause that is no silence."""
+    """Return the longest gap that is still normal for the device. It is infinite for one that sends irregularly."""
     if device is None:
         return _NEVER_CAME_S
     if not device["usual_s"] or not (device["silent"] or device["regular"]):

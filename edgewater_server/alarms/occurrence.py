@@ -1,4 +1,4 @@
-"""An alarm as it is found, and its words for people."""
+"""An alarm as an evaluator reports it, and the text of its notifications."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from .config_types import FIELD, Alarm, filled, shown
 __all__ = ["Current", "Whose", "time_text"]
 
 Whose = tuple[str, str, str, str]
-"""Rule, device, the site where there is no device, and reading: of these one alarm is open at most."""
+"""The rule, device, site (only if there is no device) and reading. At most one alarm is open for each key."""
 
 
 @dataclass(frozen=True, slots=True)
 class Current:
-    """An alarm that began at `since`, and is over at `until`; None: it lasts."""
+    """A period in which a rule's condition held. `until` is None while the condition still holds."""
 
     alarm: Alarm
     device: str
@@ -26,50 +26,53 @@ class Current:
     value: float | None = None
     bound: float | None = None
     site: str = ""
-    """Of one that is silent as a whole; then there is no device."""
+    """The name of a site that is completely silent. `device` is empty in that case."""
     more: Mapping[str, str] = field(default_factory=dict)
-    """Further fields for its text."""
+    """Additional fields for the rule's text template."""
 
     @property
     def whose(self) -> Whose:
-        """The same at each look."""
+        """The key that identifies this alarm across evaluations."""
         return self.alarm.name, self.device, self.site, self.reading
 
-    def words(self, known: Mapping[str, str], zone: tzinfo | None) -> tuple[str, str]:
-        """The line that tells of it, and what it is called later. `known` is what the register has of the device."""
+    def words(self, details: Mapping[str, str], zone: tzinfo | None) -> tuple[str, str]:
+        """Return the text of the first notification, and the subject that later notifications use.
+
+        `details` holds the device's registry values.
+        """
         fields = {
             **{name: "" for name in FIELD.findall(self.alarm.text) if name.startswith("label.")},
-            **known,
-            "name": known.get("name") or self.device,
+            **details,
+            "name": details.get("name") or self.device,
             "device": self.device,
             "reading": self.reading,
-            "site": self.site or known.get("site", ""),
+            "site": self.site or details.get("site", ""),
             "since": time_text(self.since, zone),
             "value": _number(self.value),
             "bound": _number(self.bound),
-            "unit": known.get(f"{self.reading}.unit", ""),
+            "unit": details.get(f"{self.reading}.unit", ""),
             **self.more,
         }
         unit = " {unit}" if fields["unit"] else ""
         if self.site:
-            later = f"{self.alarm.together.removeprefix('label.').capitalize()} {{site}}: silent as a whole"
-            first = f"{later} since {{since}}"
+            subject = f"{self.alarm.together.removeprefix('label.').capitalize()} {{site}}: silent as a whole"
+            headline = f"{subject} since {{since}}"
         elif self.alarm.text:
-            first = later = self.alarm.text
+            headline = subject = self.alarm.text
         elif self.alarm.kind == "silence":
-            first, later = "{name}: silent since {since}", "{name}: silent"
+            headline, subject = "{name}: silent since {since}", "{name}: silent"
         elif self.alarm.kind == "limit" and self.value is not None and self.bound is not None:
             limit = f"{'above' if self.value > self.bound else 'below'} {{bound}}{unit}"
-            first, later = f"{{name}}: {{reading}} {{value}}{unit}, {limit}", f"{{name}}: {{reading}} {limit}"
+            headline, subject = f"{{name}}: {{reading}} {{value}}{unit}, {limit}", f"{{name}}: {{reading}} {limit}"
         else:
-            later = f"{{name}}: {shown(self.alarm.name)}"
-            first = later if self.value is None else f"{later}, {{value}}{unit}"
+            subject = f"{{name}}: {shown(self.alarm.name)}"
+            headline = subject if self.value is None else f"{subject}, {{value}}{unit}"
         critical = "[critical] " if self.alarm.severity == "critical" else ""
-        return critical + filled(first, fields).strip(), filled(later, fields).strip()
+        return critical + filled(headline, fields).strip(), filled(subject, fields).strip()
 
 
 def time_text(at: datetime, zone: tzinfo | None) -> str:
-    """In `zone`, or in this machine's."""
+    """Format `at` in `zone`, or in the local time zone if `zone` is None."""
     return f"{at.astimezone(zone):%d %b %H:%M}"
 
 

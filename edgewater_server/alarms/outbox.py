@@ -1,7 +1,7 @@
-"""The outbox: what is to be said of alarms, and whatever else waits for a receiver.
+"""The outbox: alarm notifications and other messages that are waiting to be delivered to a receiver.
 
-**Delivery**: a message of an alarm is in the table `edgewater_messages`, by the transaction that has the alarm, before
-it is sent, and is marked there afterwards; killed in between it is sent again, with the same id.
+Guarantees: a notification is written to the table `edgewater_messages` in the same transaction as its alarm, before it
+is sent. It is marked as sent afterwards. After a crash in between, it is sent again with the same id.
 """
 
 from __future__ import annotations
@@ -51,28 +51,28 @@ _SCHEMA = pa.schema(
 
 @dataclass(slots=True)
 class Message:
-    """What goes to one receiver; `id` is the same at each try."""
+    """A message for one receiver. `id` is the same in every attempt."""
 
     id: str
     receiver: str
     made_at: datetime
     fields: dict[str, str]
     document: Any = None
-    """Of one that is no alarm, and is not stored: what is sent as JSON."""
+    """The JSON payload of a message that is not about an alarm. Such messages are not stored."""
     through: Callable[[Message, str], None] | None = None
-    """Is told the answer to such a one."""
+    """For a message that is not about an alarm, the function that is called with the outcome of its delivery."""
     topic: str = ""
-    """Of a state that an MQTT broker is to keep."""
+    """The MQTT topic, if the message is a state that the broker must retain."""
 
     @property
     def whose(self) -> Whose:
-        """Of its alarm."""
+        """The key of the alarm that this message is about."""
         device = self.fields["device"]
         return self.fields["alarm"], device, "" if device else self.fields["site"], self.fields["reading"]
 
 
 class Messages:
-    """Those of one lake. `waiting` is receiver -> id -> message, in order."""
+    """The undelivered messages of one lake. `waiting` holds them in order, by receiver and then by id."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self.waiting = defaultdict[str, dict[str, Message]](dict)
@@ -83,52 +83,57 @@ class Messages:
                 self.add(Message(row["message"], row["receiver"], row["made_at"], fields))
 
     def add(self, message: Message) -> None:
-        """Let it wait."""
+        """Queue a message for delivery."""
         self.waiting[message.receiver][message.id] = message
 
     def tell(
-        self, events: list[tuple[Entry, str, str]], receivers: Mapping[str, Receiver], known: Known, now: datetime
+        self,
+        events: list[tuple[Entry, str, str]],
+        receivers: Mapping[str, Receiver],
+        device_details: Known,
+        now: datetime,
     ) -> None:
-        """Make the messages of `events`; they are to be stored before anything is sent."""
+        """Queue a notification for each event and receiver. The caller must store them before any is sent."""
         for order, (entry, event, text) in enumerate(events):
             for receiver in filter(None, map(receivers.get, entry.told.splitlines())):
                 if event == "confirmed" and (receiver.is_person or receiver.over):
                     continue
-                # Not by its number alone, which comes again after a backup was brought back.
+                # The alarm's number alone is not unique, because numbers repeat after a backup is restored.
                 digest = hashlib.sha256(repr((entry.whose, entry.since.timestamp())).encode()).hexdigest()[:16]
-                fields = {**_fields(entry, known(entry.device)), "event": event, "text": text}
+                fields = {**_fields(entry, device_details(entry.device)), "event": event, "text": text}
                 at = now + timedelta(microseconds=order)
-                one = Message(f"{digest}-{event.split()[-1]}-{entry.alarm}", receiver.name, at, fields)
-                self.add(one)
-                self._rows.append({"message": one.id, "receiver": one.receiver, "made_at": at, **fields})
+                message = Message(f"{digest}-{event.split()[-1]}-{entry.alarm}", receiver.name, at, fields)
+                self.add(message)
+                self._rows.append({"message": message.id, "receiver": message.receiver, "made_at": at, **fields})
 
-    def answered(self, message: Message, answer: str, now: datetime) -> None:
-        """It is through, or given up, as the answer says."""
-        if (one := self.waiting[message.receiver].pop(message.id, None)) is None:
+    def answered(self, message: Message, outcome: str, now: datetime) -> None:
+        """Remove a message that was delivered or abandoned, and record the outcome."""
+        if (pending := self.waiting[message.receiver].pop(message.id, None)) is None:
             return
-        if one.through is not None:
-            one.through(one, answer)
+        if pending.through is not None:
+            pending.through(pending, outcome)
         else:
-            self._rows.append({"message": one.id, "receiver": one.receiver, "sent_at": now, "answer": answer})
+            self._rows.append({"message": pending.id, "receiver": pending.receiver, "sent_at": now, "answer": outcome})
 
     def changes(self, now: datetime) -> dict[str, pa.Table]:
-        """What is to be stored since this was asked."""
-        rows, self._rows = [{**row, "changed_at": now} for row in self._rows], []
+        """Return the rows to store that have accumulated since the last call, by table."""
+        rows = [{**row, "changed_at": now} for row in self._rows]
+        self._rows = []
         return {MESSAGES: pa.Table.from_pylist(rows, _SCHEMA)} if rows else {}
 
 
-def _fields(entry: Entry, known: Mapping[str, str]) -> dict[str, str]:
+def _fields(entry: Entry, details: Mapping[str, str]) -> dict[str, str]:
     values = {
         "alarm": entry.rule,
         "number": entry.alarm,
         "device": entry.device,
-        "name": known.get("name", entry.device),
+        "name": details.get("name", entry.device),
         "site": entry.site,
         "reading": entry.reading,
         "severity": entry.severity,
         "value": entry.value,
         "bound": entry.bound,
-        "unit": known.get(f"{entry.reading}.unit"),
+        "unit": details.get(f"{entry.reading}.unit"),
         "since": entry.since.isoformat(),
         "until": entry.until and entry.until.isoformat(),
     }

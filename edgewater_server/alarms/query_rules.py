@@ -1,7 +1,9 @@
-"""Alarms that are a query: `sql`, and what `rises`, `falls` and `table` become. A row says that it is so now.
+"""Evaluate alarm rules that are SQL queries: `sql`, and the queries generated for `rises`, `falls` and `table`.
 
-They are asked while the lake has all that came, and not taken back. **Bounds**: TIMEOUT_S a query, and a tenth of the
-time for each.
+Each result row means that the condition currently holds for a device. Queries run only while the lake is up to date,
+and their alarms are never retracted.
+
+Limits: a query may run for TIMEOUT_S, and each rule uses at most a tenth of the elapsed time.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ TIMEOUT_S = 10.0
 
 
 def change_sql(reading: str, by: float, within_s: float, *, rises: bool) -> str:
-    """Devices whose reading has risen, or fallen, by more than `by` within the last `within_s`."""
+    """Return SQL for the devices whose reading has risen, or fallen, by more than `by` in the last `within_s`."""
     change = "value - min(value) OVER so_far" if rises else "max(value) OVER so_far - value"
     return f"""SELECT device, arg_max(value, change) AS value FROM (
         SELECT device, value, {change} AS change FROM readings
@@ -34,62 +36,77 @@ def change_sql(reading: str, by: float, within_s: float, *, rises: bool) -> str:
 
 
 def table_sql(table: str, lasts_s: float) -> str:
-    """Devices that have a row of the last `lasts_s` in `table`."""
+    """Return SQL for the devices that have a row in `table` from the last `lasts_s` seconds."""
     return f"SELECT DISTINCT device FROM {identifier(table)} WHERE ts > now() - to_seconds({lasts_s})"  # noqa: S608
 
 
-def answer_of(snapshot: Snapshot, alarm: Alarm, known: Known, now: datetime) -> list[Current]:
-    """Those for which the alarm's query says that it is so. RejectError."""
+def answer_of(snapshot: Snapshot, alarm: Alarm, device_details: Known, now: datetime) -> list[Current]:
+    """Run the rule's query and return an occurrence for each row of a device that the rule watches.
+
+    Raise RejectError if the query fails or its columns are unusable.
+    """
     rows = snapshot.query(alarm.sql, timeout_s=TIMEOUT_S).arrow()
     if "device" not in rows.column_names:
-        raise RejectError("its query has no column device; select one")
-    found = []
+        raise RejectError("the query has no column named device; add one to its SELECT")
+    occurrences = []
     for row in rows.to_pylist() if alarm.counts_at(now) else ():
-        device, reading = str(row.pop("device")), str(row.pop("reading", None) or alarm.reading)
+        device = str(row.pop("device"))
+        reading = str(row.pop("reading", None) or alarm.reading)
         try:
-            value, bound = (None if (one := row.pop(name, None)) is None else float(one) for name in ("value", "bound"))
+            value, bound = (
+                None if (cell := row.pop(name, None)) is None else float(cell) for name in ("value", "bound")
+            )
         except (TypeError, ValueError):
-            raise RejectError("value and bound of its query are no numbers; give them other names") from None
-        if alarm.watches(device, known(device)):
-            more = {name: "" if one is None else str(one) for name, one in row.items()}
-            found.append(Current(alarm, device, reading, now, None, value, bound, more=more))
-    return found
+            raise RejectError("the query's columns value and bound must be numbers; rename them") from None
+        if alarm.watches(device, device_details(device)):
+            more = {name: "" if cell is None else str(cell) for name, cell in row.items()}
+            occurrences.append(Current(alarm, device, reading, now, None, value, bound, more=more))
+    return occurrences
 
 
 class Asked:
-    """`lasting` are those that were raised before."""
+    """Evaluates query rules. `problems` holds the latest error of each failing rule."""
 
-    def __init__(self, lasting: Iterable[Current], now: datetime) -> None:
-        self._true: dict[Whose, tuple[Current, datetime]] = {one.whose: (one, now) for one in lasting}
-        """Each with the last time at which it was so."""
+    def __init__(self, open_alarms: Iterable[Current], now: datetime) -> None:
+        self._true: dict[Whose, tuple[Current, datetime]] = {
+            occurrence.whose: (occurrence, now) for occurrence in open_alarms
+        }
+        """The conditions that hold, each with the last time that a query returned it."""
         self._due_s: dict[str, float] = {}
         self.problems: dict[str, str] = {}
 
-    def look(self, snapshot: Snapshot, alarms: Iterable[Alarm], known: Known, now: datetime) -> list[Current]:
-        """Ask those that are due; all that there are now."""
+    def look(self, snapshot: Snapshot, alarms: Iterable[Alarm], device_details: Known, now: datetime) -> list[Current]:
+        """Run the queries that are due, and return all query alarms that are open now."""
         for alarm in alarms:
-            began_s = time.monotonic()
-            if alarm.kind == "asked" and began_s >= self._due_s.get(alarm.name, 0.0):
+            started_s = time.monotonic()
+            if alarm.kind == "asked" and started_s >= self._due_s.get(alarm.name, 0.0):
                 try:
-                    self._take(alarm, answer_of(snapshot, alarm, known, now), now)
+                    self._take(alarm, answer_of(snapshot, alarm, device_details, now), now)
                     self.problems.pop(alarm.name, None)
                 except RejectError as error:
                     if is_missing_name_error(snapshot, alarm.sql, error):
                         self.problems.pop(alarm.name, None)
                     else:
                         self.problems[alarm.name] = f"alarm {alarm.name}: {error}"
-                self._due_s[alarm.name] = began_s + max(alarm.every_s, 10 * (time.monotonic() - began_s))
-        return [one for one, last in self._true.values() if _is_raised(one, last)]
+                self._due_s[alarm.name] = started_s + max(alarm.every_s, 10 * (time.monotonic() - started_s))
+        return [occurrence for occurrence, last_seen in self._true.values() if _is_raised(occurrence, last_seen)]
 
-    def _take(self, alarm: Alarm, found: list[Current], now: datetime) -> None:
-        for one in found:
-            self._true[one.whose] = replace(one, since=self._true.get(one.whose, (one,))[0].since), now
-        still = {one.whose for one in found}
-        for whose, (one, last) in list(self._true.items()):
-            stays_s = alarm.ends_after_s if _is_raised(one, last) else 0.0
-            if one.alarm.name == alarm.name and whose not in still and (now - last).total_seconds() >= stays_s:
-                del self._true[whose]
+    def _take(self, alarm: Alarm, occurrences: list[Current], now: datetime) -> None:
+        for occurrence in occurrences:
+            self._true[occurrence.whose] = (
+                replace(occurrence, since=self._true.get(occurrence.whose, (occurrence,))[0].since),
+                now,
+            )
+        current_keys = {occurrence.whose for occurrence in occurrences}
+        for key, (occurrence, last_seen) in list(self._true.items()):
+            grace_s = alarm.ends_after_s if _is_raised(occurrence, last_seen) else 0.0
+            if (
+                occurrence.alarm.name == alarm.name
+                and key not in current_keys
+                and (now - last_seen).total_seconds() >= grace_s
+            ):
+                del self._true[key]
 
 
-def _is_raised(one: Current, last: datetime) -> bool:
-    return (last - one.since).total_seconds() >= one.alarm.hold_s
+def _is_raised(occurrence: Current, last_seen: datetime) -> bool:
+    return (last_seen - occurrence.since).total_seconds() >= occurrence.alarm.hold_s

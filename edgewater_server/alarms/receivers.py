@@ -1,7 +1,8 @@
-"""Receivers: mail, chat services, HTTP, MQTT, Kafka, files, and functions of a Python file.
+"""Deliver messages by mail, chat service, HTTP, MQTT or Kafka, or to a file or a Python function.
 
-**Delivery**: each message carries an id by which a receiver drops a second one. No redirect is followed. **Bounds**:
-TIMEOUT_S a try, but for a function, which has its own.
+Guarantees: each message carries an id that the receiver can use to drop duplicates. Redirects are never followed.
+
+Limits: network operations time out after TIMEOUT_S. A Python function must enforce its own timeout.
 """
 
 from __future__ import annotations
@@ -39,48 +40,54 @@ TIMEOUT_S = 10.0
 SENT = "sent"
 _REFUSED = (400, 413, 422)
 _MARK_UP = re.compile(r"[@<]|\](?=\()")
-"""With which chat services begin mentions and links also in plain text; a space without width parts them."""
+"""Characters that start mentions and links in chat services, even in plain text. A zero-width space disarms them."""
 _IN_TOPICS = re.compile(r"[/+#\x00-\x1f]")
 
 
 class LaterError(StopError):
-    """A server has failed, and may have said when to come again."""
+    """An HTTP server returned an error that is worth retrying. `after_s` is its Retry-After value, or 0."""
 
     def __init__(self, status: int, retry_after: str) -> None:
-        super().__init__(f"answers {status}")
+        super().__init__(f"HTTP status {status}")
         self.after_s = float(retry_after) if retry_after.isdecimal() else 0.0
 
 
 def reason_of(error: BaseException) -> str:
-    """Why a try failed, without the words of libraries: they may have the address, which is a secret."""
+    """Return why a delivery failed. Libraries' messages are left out, because they may contain a secret URL."""
     if isinstance(error, urllib.error.URLError) and isinstance(error.reason, OSError):
         return reason_of(error.reason)
     if isinstance(error, (EdgewaterError, smtplib.SMTPException)):
         return str(error)
     if isinstance(error, TimeoutError):
-        return "it does not answer in time"
-    return getattr(error, "strerror", None) or f"it cannot be spoken to ({type(error).__name__})"
+        return "the request timed out"
+    return getattr(error, "strerror", None) or f"connection failed ({type(error).__name__})"
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
     def redirect_request(self, *_: Any) -> None:
-        """Who configured an address meant that one."""
+        """Ignore the redirect, so that messages go only to the configured address."""
 
 
 _opener = urllib.request.build_opener(_NoRedirects)
 
 
 def deliver(rules: Rules, receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
-    """Send `messages` in order, to people as one; the answer to each as soon as it is there. Any error: those that are
-    left have to be sent again."""
+    """Send `messages` in order, and yield the outcome of each as soon as it is known.
+
+    Mail, chat and Python receivers get all messages at once. After any exception, the messages without an outcome must
+    be sent again.
+    """
     if not messages:
         return
     if receiver.is_person or receiver.kind == "python":
         if receiver.kind == "python":
-            _call(rules, receiver, [_document(receiver, one) for one in messages])
+            _call(rules, receiver, [_document(receiver, message) for message in messages])
         else:
-            text = "\n".join(one.fields["text"] for one in messages)
-            _mail(rules.mail, receiver, messages, text) if receiver.kind == "mail" else _chat(receiver, text)
+            text = "\n".join(message.fields["text"] for message in messages)
+            if receiver.kind == "mail":
+                _mail(rules.mail, receiver, messages, text)
+            else:
+                _chat(receiver, text)
         yield from [SENT] * len(messages)
     else:
         yield from _ONE_BY_ONE[receiver.kind](receiver, messages)
@@ -95,41 +102,41 @@ def _document(receiver: Receiver, message: Message) -> Any:
 
 def _own_form(value: Any, fields: Mapping[str, str]) -> Any:
     if isinstance(value, Mapping):
-        return {key: _own_form(one, fields) for key, one in value.items()}
+        return {key: _own_form(item, fields) for key, item in value.items()}
     if isinstance(value, list):
-        return [_own_form(one, fields) for one in value]
+        return [_own_form(item, fields) for item in value]
     return filled(value, fields, str) if isinstance(value, str) else value
 
 
 def _content(receiver: Receiver, message: Message) -> bytes:
-    """JSON, or the receiver's own words for the beginning and the end."""
+    """Return the message as JSON, or the receiver's `text` or `over` value if it has those."""
     if receiver.text or receiver.over:
         return (receiver.text if message.fields["event"] in ("raised", "try") else receiver.over).encode()
     return json.dumps(_document(receiver, message), default=str, ensure_ascii=False).encode()
 
 
 def topic_of(pattern: str, fields: Mapping[str, str]) -> str:
-    """`pattern` with the fields that it names, in which nothing parts a topic."""
+    """Fill the fields into a topic pattern, replacing their separators, wildcards and control characters."""
     return filled(pattern, fields, lambda text: _IN_TOPICS.sub("-", text))
 
 
-# Programs: one message at a time
+# Receivers that get one message at a time
 
 
 def _append(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
     for message in messages:
-        for place in receiver.places:
-            with Path(place).open("ab") as file:
+        for path in receiver.places:
+            with Path(path).open("ab") as file:
                 file.write(_content(receiver, message) + b"\n")
         yield SENT
 
 
 def _post(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
-    """As Standard Webhooks 1.0 has it."""
+    """POST each message as specified by Standard Webhooks 1.0."""
     for message in messages:
         try:
-            for place in receiver.places:
-                _post_one(secret(place), message.id, _content(receiver, message), secret(receiver.secret))
+            for url in receiver.places:
+                _post_one(secret(url), message.id, _content(receiver, message), secret(receiver.secret))
             yield SENT
         except RejectError as error:
             yield str(error)
@@ -143,8 +150,8 @@ def _post_one(url: str, identifier: str, content: bytes, key: str) -> None:
         signed = hmac.digest(raw, f"{identifier}.{at}.".encode() + content, hashlib.sha256)
         headers["webhook-signature"] = f"v1,{base64.b64encode(signed).decode()}"
     if not url.startswith(("http://", "https://")):
-        raise StopError("its address is no http:// or https:// URL")
-    request = urllib.request.Request(url, content, headers)  # noqa: S310 - looked at above
+        raise StopError("the address is not an http:// or https:// URL")
+    request = urllib.request.Request(url, content, headers)  # noqa: S310 - the scheme is checked above
     try:
         with _opener.open(request, timeout=TIMEOUT_S):
             return
@@ -166,16 +173,16 @@ def _publish(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
     client.loop_start()
     try:
         for message in messages:
-            for place in receiver.places:
-                topic = message.topic or topic_of(place, message.fields)
-                # A state is kept for who comes later, an event is not.
+            for pattern in receiver.places:
+                topic = message.topic or topic_of(pattern, message.fields)
+                # States are retained for later subscribers. Events are not.
                 sent = client.publish(
                     topic, _content(receiver, message), qos=1, retain=bool(receiver.over or message.topic)
                 )
-                with contextlib.suppress(RuntimeError, ValueError):  # not connected any more: told below
+                with contextlib.suppress(RuntimeError, ValueError):  # A lost connection is reported below.
                     sent.wait_for_publish(TIMEOUT_S)
                 if not sent.is_published():
-                    raise StopError("the broker does not take it")
+                    raise StopError("the broker did not acknowledge the message")
             yield SENT
     finally:
         client.disconnect()
@@ -185,7 +192,8 @@ def _publish(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
 def _produce(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
     from stream_jobs.kafka_client.kafka_python import KafkaProducer, connected, mapped
 
-    server, wait_ms = secret(receiver.server), int(TIMEOUT_S * 1000)
+    server = secret(receiver.server)
+    wait_ms = int(TIMEOUT_S * 1000)
     producer = connected(
         KafkaProducer,
         bootstrap_servers=server,
@@ -196,9 +204,10 @@ def _produce(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
     )
     try:
         for message in messages:
-            key, headers = message.fields["device"].encode(), [("id", message.id.encode())]
-            for place in receiver.places:
-                topic = topic_of(place, message.fields)
+            key = message.fields["device"].encode()
+            headers = [("id", message.id.encode())]
+            for pattern in receiver.places:
+                topic = topic_of(pattern, message.fields)
                 with mapped(f"writing to topic {topic}, which has to exist"):
                     producer.send(topic, _content(receiver, message), key, headers).get(TIMEOUT_S)
             yield SENT
@@ -209,7 +218,7 @@ def _produce(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
 _ONE_BY_ONE = {"file": _append, "http": _post, "mqtt": _publish, "kafka": _produce}
 
 
-# Together
+# Receivers that get several messages at once
 
 
 def _call(rules: Rules, receiver: Receiver, documents: list[dict[str, Any]]) -> None:
@@ -221,14 +230,16 @@ def _call(rules: Rules, receiver: Receiver, documents: list[dict[str, Any]]) -> 
 
 def _mail(settings: Mapping[str, str], receiver: Receiver, messages: Sequence[Message], text: str) -> None:
     mail = EmailMessage()
-    mail["From"], mail["To"] = settings["from"], ", ".join(receiver.places)
+    mail["From"] = settings["from"]
+    mail["To"] = ", ".join(receiver.places)
     first = " ".join(messages[0].fields["text"].split())
     mail["Date"] = format_datetime(messages[-1].made_at)
     mail["Subject"] = first if len(messages) == 1 else f"{len(messages)} alarms: {first}"
     mail["Message-ID"] = f"<{messages[0].id}-{len(messages)}@edgewater>"
     mail.set_content(text)
     host, _, port = settings["server"].partition(":")
-    # A password goes to no server but the one that was named. Without one, any encryption is better than none.
+    # Verify the server's certificate before sending it a password. Without a password, unverified encryption is better
+    # than none.
     context = ssl.create_default_context() if "user" in settings and not is_loopback(host) else None
     connect: Any = functools.partial(smtplib.SMTP_SSL, context=context) if port == "465" else smtplib.SMTP
     with connect(host, int(port or 587), timeout=TIMEOUT_S) as server:
@@ -242,13 +253,13 @@ def _mail(settings: Mapping[str, str], receiver: Receiver, messages: Sequence[Me
 
 def _chat(receiver: Receiver, text: str) -> None:
     try:
-        import apprise  # not everybody needs it
+        import apprise  # an optional dependency
     except ModuleNotFoundError:
         raise StopError("chat services need apprise; install it: pip install 'edgewater[chat]'") from None
-    logging.getLogger("apprise").disabled = True  # it would log addresses
+    logging.getLogger("apprise").disabled = True  # It would log the URLs, which contain secrets.
     service = apprise.Apprise(asset=apprise.AppriseAsset(http_redirects=False))
-    for place in receiver.places:
-        if not service.add(secret(place)):
-            raise StopError("its address is none that apprise knows")
+    for url in receiver.places:
+        if not service.add(secret(url)):
+            raise StopError("apprise does not support this URL")
     if not service.notify(body=_MARK_UP.sub("\\g<0>\u200b", text), body_format=apprise.NotifyFormat.TEXT):
-        raise StopError("the service did not take it")
+        raise StopError("the chat service did not accept the message")

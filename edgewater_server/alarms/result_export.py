@@ -1,9 +1,11 @@
-"""`[[results]]`: each row of a table goes to a receiver. The table is its own outbox.
+"""Send each row of a table to a receiver (`[[results]]`). The table serves as its own outbox.
 
-A row is known by a digest of what it holds, which is its id; `edgewater_sent` has those that are through. So it does
-not matter where maintenance has moved a row, or for how long nothing ran; a row that changes is sent again.
+A row's id is a hash of its content, and the table `edgewater_sent` lists the ids that were delivered. So it does not
+matter whether maintenance has moved a row, or how long the service was stopped. A row that changes is sent again.
 
-**Delivery**: at least once, never dropped. **Bounds**: ROWS_MAX rows wait; a look takes a tenth of the time at most.
+Guarantees: every row is delivered at least once, and none is dropped.
+
+Limits: ROWS_MAX rows are queued at a time. Scanning for new rows uses at most a tenth of the elapsed time.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ def select_result(result: Result) -> str:
 
 
 class Results:
-    """Of one table for one receiver. `through` are rows for SENT_ROWS, which the caller takes and stores."""
+    """Exports one table to one receiver. The caller must store the `delivered` rows, then clear that list."""
 
     def __init__(self, result: Result) -> None:
         self._result = result
@@ -52,59 +54,65 @@ class Results:
         self._waiting = 0
         self._due_s = 0.0
         self.through: list[dict[str, str]] = []
+        """Rows for SENT_ROWS that are not stored yet."""
         self.problem = ""
 
     def look(self, snapshot: Snapshot, messages: Messages, now: datetime) -> None:
-        """Let the next rows wait, when those before are through."""
-        began_s, table = time.monotonic(), self._result.table
+        """Queue the next unsent rows, unless earlier ones are still waiting to be delivered."""
+        started_s = time.monotonic()
+        table = self._result.table
         state = snapshot.versions.get(table, snapshot.transaction), snapshot.held_names
-        if self._waiting or began_s < self._due_s or state == self._seen:
+        if self._waiting or started_s < self._due_s or state == self._seen:
             return
         try:
-            rows, is_all = self._unsent(snapshot)
+            rows, is_complete = self._unsent(snapshot)
         except RejectError as error:
             is_warning = is_missing_name_error(snapshot, select_result(self._result), error)
-            self.problem, rows, is_all = "" if is_warning else f"results of {table}: {error}", [], True
+            self.problem = "" if is_warning else f"results of {table}: {error}"
+            rows, is_complete = [], True
         else:
             self.problem = ""
-        self._seen = state if is_all else None
-        self._due_s = began_s + 10 * (time.monotonic() - began_s)
-        through = {one["id"] for one in self.through}
-        for name, row in {row.pop("edgewater_id"): row for row in rows}.items():
-            if name not in through and name not in messages.waiting[self._result.receiver]:
+        self._seen = state if is_complete else None
+        self._due_s = started_s + 10 * (time.monotonic() - started_s)
+        delivered_ids = {record["id"] for record in self.through}
+        for row_id, row in {row.pop("edgewater_id"): row for row in rows}.items():
+            if row_id not in delivered_ids and row_id not in messages.waiting[self._result.receiver]:
                 fields = {"device": "", **{key: "" if value is None else str(value) for key, value in row.items()}}
-                document = {"id": name, "table": table, "row": row}
-                messages.add(Message(name, self._result.receiver, now, fields, document, self._through))
+                document = {"id": row_id, "table": table, "row": row}
+                messages.add(Message(row_id, self._result.receiver, now, fields, document, self._through))
                 self._waiting += 1
 
     def _unsent(self, snapshot: Snapshot) -> tuple[list[dict[str, Any]], bool]:
-        """The oldest of them, and whether these are all."""
-        table, most = self._result.table, ROWS_MAX + len(self.through)
+        """Return the oldest unsent rows, and whether they are all of the unsent rows."""
+        table = self._result.table
+        limit = ROWS_MAX + len(self.through)
         columns = snapshot.columns(table) if table in snapshot.tables else ()
-        times = sorted((one.name for one in columns if one.type == "timestamp"), key=lambda name: name != "ts")
-        # Without its nulls, so that a new column makes no row another.
+        time_columns = sorted(
+            (column.name for column in columns if column.type == "timestamp"), key=lambda name: name != "ts"
+        )
+        # Nulls are left out of the hash, so that adding a column does not change the ids of existing rows.
         sql = f"""FROM (SELECT *, md5({literal(table)} || json_merge_patch('{{}}', to_json(edgewater_row))) AS edgewater_id
-            FROM {identifier(table)} edgewater_row WHERE ({self._result.where}\n)) r"""  # noqa: S608, E501 - the owner's
+            FROM {identifier(table)} edgewater_row WHERE ({self._result.where}\n)) r"""  # noqa: S608, E501 - trusted
         sent = [SENT_ROWS] if SENT_ROWS in snapshot.tables else []
         if sent:
             sql += f" ANTI JOIN (FROM {SENT_ROWS} WHERE receiver = {literal(self._result.receiver)}) s"
             sql += " ON s.id = r.edgewater_id"
-        sql += f" ORDER BY {identifier(times[0]) if times else 'ALL'} LIMIT {most}"
+        sql += f" ORDER BY {identifier(time_columns[0]) if time_columns else 'ALL'} LIMIT {limit}"
         if columns and not is_mergeable(columns):
             files = snapshot.files(table)
             new = snapshot.with_files(table, [file for file in files if file not in self._read])
             rows = run([new, *(snapshot.with_files(name, snapshot.files(name)) for name in sent)], sql).arrow()
-            if rows.num_rows < most:
+            if rows.num_rows < limit:
                 self._read = {*files}
         else:
             rows = snapshot.query(sql).arrow()
-        return _as_json(rows), rows.num_rows < most
+        return _as_json(rows), rows.num_rows < limit
 
-    def _through(self, message: Message, answer: str) -> None:
-        if answer != SENT:
-            _log.warning("row %s of %s: [to.%s]: %s", message.id, self._result.table, message.receiver, answer)
+    def _through(self, message: Message, outcome: str) -> None:
+        if outcome != SENT:
+            _log.warning("row %s of %s: [to.%s]: %s", message.id, self._result.table, message.receiver, outcome)
         self._waiting -= 1
-        self.through.append({"id": message.id, "receiver": message.receiver, "answer": answer})
+        self.through.append({"id": message.id, "receiver": message.receiver, "answer": outcome})
 
 
 def _as_json(rows: pa.Table) -> list[dict[str, Any]]:

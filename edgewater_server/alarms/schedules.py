@@ -1,4 +1,4 @@
-"""Times of the week, as people write them: `22:00-06:00`, `Sat-Sun`, `Mon-Fri 18:00-07:00`."""
+"""Parse weekly schedules such as `22:00-06:00`, `Sat-Sun` and `Mon-Fri 18:00-07:00`."""
 
 from __future__ import annotations
 
@@ -17,20 +17,24 @@ _DAY_MINUTES = 24 * 60
 
 
 class Hours:
-    """`at in hours`. A night belongs to the day on which it begins. RejectError: a text is none of these."""
+    """A set of weekly time spans that supports `at in schedule`.
+
+    A span that crosses midnight belongs to the day on which it starts. The constructor raises RejectError for a string
+    that it cannot parse.
+    """
 
     def __init__(self, texts: Iterable[str], zone: tzinfo) -> None:
         self._zone = zone
         self._spans: list[tuple[int, int]] = []
-        """Minute of the week, and how many."""
+        """The start of each span as a minute of the week, and its length in minutes."""
         for text in texts:
-            found = _WRITTEN.fullmatch(text.lower().replace(" ", ""))
-            if found is None or not found[0]:
+            match = _WRITTEN.fullmatch(text.lower().replace(" ", ""))
+            if match is None or not match[0]:
                 raise RejectError(
-                    f'{quoted(text)} are no hours; write "22:00-06:00", "Sat-Sun" or "Mon-Fri 18:00-07:00"'
+                    f'invalid hours {quoted(text)}: write "22:00-06:00", "Sat-Sun" or "Mon-Fri 18:00-07:00"'
                 )
-            first, last = _DAYS.index(found[1] or "mon"), _DAYS.index(found[2] or found[1] or "sun")
-            start, end = _minute(found[3] or "0:00"), _minute(found[4] or "0:00")
+            first, last = _DAYS.index(match[1] or "mon"), _DAYS.index(match[2] or match[1] or "sun")
+            start, end = _minute(match[3] or "0:00"), _minute(match[4] or "0:00")
             minutes = (end - start) % _DAY_MINUTES or _DAY_MINUTES
             self._spans += [((first + day) * _DAY_MINUTES + start, minutes) for day in range((last - first) % 7 + 1)]
 

@@ -1,8 +1,9 @@
-"""`edgewater alarms run`: judges what comes, and tells who is to know.
+"""Evaluate alarm rules and send notifications (`edgewater alarms run`).
 
-**Delivery**: alarms, their messages and what is remembered are one transaction; killed at any moment it goes on from
-there. A file that is changed while it runs counts when it is whole. **Bounds**: a look when rows have come, and every
-INTERVAL_S.
+Guarantees: alarms, their notifications and the evaluators' state are stored in one transaction. After a crash at any
+point, the service resumes from the last one. The settings file is reloaded whenever a valid version is saved.
+
+Limits: rules are evaluated when new readings arrive, and otherwise every INTERVAL_S.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ import pyarrow as pa
 from edgewater.errors import RetryError, SettingsError
 from edgewater.system.last_good_files import locate
 from edgewater.system.status_file import StatusFile
+from edgewater.text.plurals import count_of
 from edgewater_server.status.device_stats import with_all_devices
 from edgewater_server.status.reader import look, opened_lake
 from edgewater_server.status.report import observe
@@ -51,18 +53,19 @@ _log = logging.getLogger("edgewater.alarms")
 
 INTERVAL_S = 1.0
 DEAF = timedelta(minutes=1)
+"""A broker, bridge or mapping that is down for this long raises a built-in alarm."""
 FAILING = timedelta(minutes=5)
-"""After so long a part that hears nothing, and a receiver that fails, are alarms themselves."""
+"""A receiver that fails for this long raises a built-in alarm."""
 _LOOKS = 10
-"""So many times in an interval it is looked whether rows have come."""
+"""How often the service checks for new readings in each INTERVAL_S."""
 _PAST = timedelta(hours=1)
-"""A first start judges readings from so long before."""
+"""On its first start, the service also evaluates readings that are up to this old."""
 _KEPT_S = 60.0
 _RULES_SHOWN = 100
 
 
 class AlarmProcess:
-    """Of the stack in `directory`, by the settings `file`. For one thread."""
+    """Runs the alarm rules in `file` for the stack in `directory`. It is not thread-safe."""
 
     def __init__(self, file: Path, directory: Path, lake: Commits) -> None:
         self._file = file
@@ -81,22 +84,26 @@ class AlarmProcess:
         self._stack_at_s = self._kept_s = 0.0
 
     def _load(self, now: datetime) -> None:
-        """Go on from what the lake has."""
-        stored, snapshot = self._stored.load(), self._stored.snapshot()
-        began = stored["process", "began"].get("began")
-        self._is_first = began is None
-        self._began = self._began if began is None else msgspec.msgpack.decode(began)
+        """Restore all state from the lake."""
+        stored = self._stored.load()
+        snapshot = self._stored.snapshot()
+        first_run_at = stored["process", "began"].get("began")
+        self._is_first = first_run_at is None
+        self._began = self._began if first_run_at is None else msgspec.msgpack.decode(first_run_at)
         self._limits = Limits(stored, now - _PAST)
         self._book = Book(snapshot, self._began, now)
         self._messages = Messages(snapshot)
-        self._results = [Results(one) for one in self.rules.results]
+        self._results = [Results(result) for result in self.rules.results]
         self._register: object = None
         self._people: int | None = None
 
     def _use_register(self, snapshot: Snapshot, now: datetime) -> None:
-        entries, rules = registered(snapshot), self.rules
-        self._register, self._known = register_version(snapshot), known_devices(entries)
-        self._expected = (entries.keys() - {ALL}).union(*(one.watches.named for one in rules.alarms.values()))
+        """Pass the current rules and device registry to the tracker and the evaluators."""
+        entries = registered(snapshot)
+        rules = self.rules
+        self._register = register_version(snapshot)
+        self._known = known_devices(entries)
+        self._expected = (entries.keys() - {ALL}).union(*(rule.watches.named for rule in rules.alarms.values()))
         self._book.use(rules, self._known, now)
         self._limits.use(rules.alarms.values(), self._known)
         self._silences.go_on(self._book.lasting("silence"))
@@ -106,24 +113,27 @@ class AlarmProcess:
             self._home = HomeAssistant(rules.home_assistant, rules.receivers[HOME_ASSISTANT].places[0], now)
 
     def look(self) -> None:
-        """Judge, store what is to be said, and begin to send what is due. RetryError: the lake cannot now."""
+        """Evaluate the rules, store the changes, and start sending the notifications that are due.
+
+        Raise RetryError if the lake is temporarily unavailable.
+        """
         now = self._tick()
         if self._has_new_rules() or not self._is_loaded:
             self.close(0.0)
             self._load(now)
-        self._stored.snapshot()  # what this process has stored is in each that follows
-        self._is_loaded = False  # after any failure it goes on from the lake
+        self._stored.snapshot()  # Every later snapshot then includes this process's own commits.
+        self._is_loaded = False  # After any failure below, the state is reloaded from the lake.
         document = self._document() if time.monotonic() >= self._stack_at_s else None
         snapshot = self._lake.snapshot()
         self._seen = snapshot.versions.get("readings"), snapshot.held_names
         if register_version(snapshot) != self._register:
             self._use_register(snapshot, now)
         self._sender.collect(self._messages, now)
-        landed = None if document is None else self._judge_stack(document, snapshot, now)
-        for judged in self._limits.look(snapshot, landed):
-            self._book.judged(judged, now)
-        for results in self._results:
-            results.look(snapshot, self._messages, now)
+        committed_until = None if document is None else self._judge_stack(document, snapshot, now)
+        for evaluation in self._limits.look(snapshot, committed_until):
+            self._book.judged(evaluation, now)
+        for exporter in self._results:
+            exporter.look(snapshot, self._messages, now)
         if self._home is not None:
             self._home.look(snapshot, self._known, self._messages, now)
         self._store(everything=self._is_first)
@@ -131,122 +141,153 @@ class AlarmProcess:
         self._is_loaded = True
 
     def _tick(self) -> datetime:
-        """The time, which orders partial rows and so must not go back."""
+        """Return a strictly increasing time. It orders the tables' partial rows, so it must never go back."""
         self._now = max(datetime.now(UTC), self._now + timedelta.resolution)
         return self._now
 
     def _judge_stack(self, document: Mapping[str, Any], snapshot: Snapshot, now: datetime) -> datetime | None:
-        """What does not depend on new rows; until when rows have landed, where that is known."""
-        began_s, alarms, book = time.monotonic(), self.rules.alarms.values(), self._book
-        deaf = deaf_parts(document)
-        self._heard_at = self._heard_at if deaf else now
-        book.present("silence", self._silences.look(document, alarms, self._known, self._expected), now)
-        book.present("own", [*self._own(deaf, now)], now)
+        """Evaluate the no-data, built-in and query rules, and apply users' acknowledgements and mutes.
+
+        Return the time up to which received rows are in the lake, or None if that is unknown.
+        """
+        started_s = time.monotonic()
+        alarms = self.rules.alarms.values()
+        tracker = self._book
+        disconnected = deaf_parts(document)
+        self._heard_at = self._heard_at if disconnected else now
+        tracker.present("silence", self._silences.look(document, alarms, self._known, self._expected), now)
+        tracker.present("own", [*self._own(disconnected, now)], now)
         if self._people != snapshot.versions.get(ALARMS):
             self._people = snapshot.versions.get(ALARMS)
-            book.hear_people(snapshot, now)
-        self._stack_at_s = began_s + INTERVAL_S * max(0.9, 10 * (time.monotonic() - began_s))
-        landed = None if deaf else self._landed(document, now)
-        if landed is not None and now - landed < DEAF:
-            book.present("asked", self._asked.look(snapshot, alarms, self._known, now), now)
-        return landed
+            tracker.hear_people(snapshot, now)
+        self._stack_at_s = started_s + INTERVAL_S * max(0.9, 10 * (time.monotonic() - started_s))
+        committed_until = None if disconnected else self._landed(document, now)
+        if committed_until is not None and now - committed_until < DEAF:
+            tracker.present("asked", self._asked.look(snapshot, alarms, self._known, now), now)
+        return committed_until
 
     def _landed(self, document: Mapping[str, Any], now: datetime) -> datetime | None:
-        """When the log ended where the workers are now; None while they are behind that."""
+        """Return the time at which the log's end offsets were sampled, once the workers have reached those offsets.
+
+        Return None while the workers are still behind.
+        """
         partitions = document["partitions"]
-        if not partitions or any(one["end"] is None for one in partitions.values()):
+        if not partitions or any(partition["end"] is None for partition in partitions.values()):
             return None
-        at, ends = self._behind = self._behind or (now, {number: one["end"] for number, one in partitions.items()})
-        if any(one["offset"] < min(one["end"], ends.get(number, 0)) for number, one in partitions.items()):
+        at, ends = self._behind = self._behind or (
+            now,
+            {number: partition["end"] for number, partition in partitions.items()},
+        )
+        if any(
+            partition["offset"] < min(partition["end"], ends.get(number, 0)) for number, partition in partitions.items()
+        ):
             return None
         self._behind = None
         return at
 
-    def _own(self, deaf: list[str], now: datetime) -> Iterator[Current]:
-        """That Edgewater cannot tell is told, too."""
+    def _own(self, disconnected: list[str], now: datetime) -> Iterator[Current]:
+        """Yield alarms about Edgewater itself: disconnected services and failing receivers."""
 
-        def own(name: str, since: datetime, after: timedelta, rules: list[Alarm], why: str, but: str = "") -> Any:
+        def raise_after(
+            name: str, since: datetime, after: timedelta, rules: list[Alarm], text: str, except_receiver: str = ""
+        ) -> Any:
             if rules and (now - since >= after or (name, "", "", "") in self._book.open):
-                to = tuple(sorted({receiver for rule in rules for receiver in rule.to} - {but}))
+                to = tuple(sorted({receiver for rule in rules for receiver in rule.to} - {except_receiver}))
                 to = tuple(receiver for receiver in to if not self.rules.receivers[receiver].over)
-                yield Current(Alarm(name=name, kind="own", to=to, text="{why}"), "", "", since, more={"why": why})
+                yield Current(Alarm(name=name, kind="own", to=to, text="{why}"), "", "", since, more={"why": text})
 
         alarms = self.rules.alarms.values()
-        if deaf:
-            why = f"Nothing comes in through {', '.join(deaf)}: whether devices are silent is not known"
-            yield from own(
-                "Edgewater hears nothing", self._heard_at, DEAF, [a for a in alarms if a.kind == "silence"], why
+        if disconnected:
+            text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
+            yield from raise_after(
+                "Edgewater hears nothing",
+                self._heard_at,
+                DEAF,
+                [alarm for alarm in alarms if alarm.kind == "silence"],
+                text,
             )
         for name, (since, reason) in self._sender.problems.items():
-            why = f"Alarms do not reach {name}: {reason}"
-            yield from own(
-                f"Edgewater cannot tell {name}", since, FAILING, [a for a in alarms if name in a.to], why, name
+            text = f"Alarms do not reach {name}: {reason}"
+            yield from raise_after(
+                f"Edgewater cannot tell {name}",
+                since,
+                FAILING,
+                [alarm for alarm in alarms if name in alarm.to],
+                text,
+                name,
             )
 
     def _store(self, *, everything: bool) -> None:
-        """One transaction, where there is something to say, or it is time."""
+        """Commit all changes in one transaction, if there are new events or a periodic save is due."""
         now = self._tick()
         self._messages.tell(self._book.events, self.rules.receivers, self._known, now)
         self._book.events.clear()
         appends = self._book.changes(now) | self._messages.changes(now)
-        through = [row for results in self._results for row in results.through]
-        is_due = len(through) >= ROWS_MAX or (through and time.monotonic() > self._kept_s + _KEPT_S)
-        # What follows from rows is found again after a kill, so it is stored seldom.
+        delivered = [row for exporter in self._results for row in exporter.through]
+        is_due = len(delivered) >= ROWS_MAX or (delivered and time.monotonic() > self._kept_s + _KEPT_S)
+        # Threshold state can be rebuilt from the readings after a crash, so it is saved only every ten minutes.
         if not (appends or everything or is_due or time.monotonic() > self._kept_s + 10 * _KEPT_S):
             return
-        if through:
-            appends[SENT_ROWS] = pa.Table.from_pylist(through)
+        if delivered:
+            appends[SENT_ROWS] = pa.Table.from_pylist(delivered)
         self._stored.commit(
             appends, {**self._limits.changes(), "process": {"began": msgspec.msgpack.encode(self._began)}}
         )
-        self._kept_s, self._is_first = time.monotonic(), False
-        for results in self._results:
-            results.through.clear()
+        self._kept_s = time.monotonic()
+        self._is_first = False
+        for exporter in self._results:
+            exporter.through.clear()
 
     def _document(self) -> Mapping[str, Any]:
-        """The stack's status, with every device, and the `partitions` that workers land."""
-        now = look(self._directory, dict)
-        document = observe(now, None)
-        if any(one.kind == "silence" for one in self.rules.alarms.values()):
-            document["devices"] = with_all_devices(now, document["devices"])
-        running = [now.files[one["name"]] for one in document["processes"] if one["state"] == "running"]
-        landing = [file["partitions"] for file in running if file.get("job") == DEFAULT_JOB]
-        return {**document, "partitions": {number: one for each in landing for number, one in each.items()}}
+        """Return the stack's status with the default job's `partitions`, and with all devices if a rule needs them."""
+        stack = look(self._directory, dict)
+        document = observe(stack, None)
+        if any(item.kind == "silence" for item in self.rules.alarms.values()):
+            document["devices"] = with_all_devices(stack, document["devices"])
+        running = [stack.files[item["name"]] for item in document["processes"] if item["state"] == "running"]
+        worker_partitions = [file["partitions"] for file in running if file.get("job") == DEFAULT_JOB]
+        return {
+            **document,
+            "partitions": {number: item for partitions in worker_partitions for number, item in partitions.items()},
+        }
 
     def _has_new_rules(self) -> bool:
+        """Reload the settings file if it has changed. Return True if new rules were loaded."""
         try:
-            before, self._stamp = self._stamp, locate(self._file).stat().st_mtime_ns
-            if before == self._stamp:
+            previous_mtime_ns, self._stamp = self._stamp, locate(self._file).stat().st_mtime_ns
+            if previous_mtime_ns == self._stamp:
                 return False
-            self.rules, self._mistake = Rules(self._file), ""
+            self.rules = Rules(self._file)
+            self._mistake = ""
         except (SettingsError, OSError) as error:
-            before_mistake, self._mistake = self._mistake, f"its file to be mended; alarms stay as they were: {error}"
-            if before_mistake != self._mistake:
-                _log.error("the alarms stay as they were: %s", error)
+            previous_error = self._mistake
+            self._mistake = f"the alarms file is invalid; the previous rules stay active: {error}"
+            if previous_error != self._mistake:
+                _log.error("%s", self._mistake)
             return False
-        _log.info("%s was changed: %d alarms", self._file, len(self.rules.alarms))
+        _log.info("%s was changed: %s", self._file, count_of(len(self.rules.alarms), "alarm"))
         return True
 
     def has_news(self) -> bool:
-        """Whether readings have come since the last look."""
+        """Return True if readings have arrived since the last `run_once()`."""
         snapshot = self._lake.snapshot()
         return self._seen != (snapshot.versions.get("readings"), snapshot.held_names)
 
     def fields(self) -> dict[str, Any]:
-        """For the status, after a look."""
-        problems = [f"[to.{name}]: {why}" for name, (_, why) in self._sender.problems.items()]
-        problems += [self._mistake, *self._asked.problems.values(), *(one.problem for one in self._results)]
+        """Return the fields for the status file. Call `run_once()` first."""
+        problems = [f"[to.{name}]: {reason}" for name, (_, reason) in self._sender.problems.items()]
+        problems += [self._mistake, *self._asked.problems.values(), *(item.problem for item in self._results)]
         rules = [*self.rules.alarms.values()][:_RULES_SHOWN]
         return {
             "alarms_watched": len(self.rules.alarms),
             "alarms_open": len(self._book.open),
             "messages_waiting": sum(map(len, self._messages.waiting.values())),
             "waiting_for": "; ".join(filter(None, problems))[:2000],
-            "rules": [[text[:100] for text in (one.name, one.condition, ", ".join(one.to))] for one in rules],
+            "rules": [[text[:100] for text in (item.name, item.condition, ", ".join(item.to))] for item in rules],
         }
 
     def close(self, timeout_s: float = 3.0) -> None:
-        """Wait for what is being sent, and store how far everything is. RetryError."""
+        """Wait for deliveries in progress, then store all state. Raise RetryError if the lake is unavailable."""
         if self._is_loaded:
             self._is_loaded = False
             self._sender.wait(timeout_s)
@@ -255,36 +296,43 @@ class AlarmProcess:
 
 
 def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
-    """Until SIGTERM or SIGINT. SettingsError: the file; StopError: there is no lake."""
+    """Run the service until SIGTERM or SIGINT, and return the exit code.
+
+    Raises:
+        SettingsError: the settings file is invalid.
+        StopError: there is no lake.
+    """
     stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
-    Rules(file)  # before anything is opened
-    status, fields = StatusFile(run_dir, "alarms"), dict[str, Any]()
+    Rules(file)  # Validate the file before anything is opened.
+    status = StatusFile(run_dir, "alarms")
+    fields: dict[str, Any] = {}
     with opened_lake(directory, create=run_dir is not None) as lake:
-        process = AlarmProcess(file, directory, lake)
-        names = RuleNameWatch(lake, lambda: process.rules)
+        service = AlarmProcess(file, directory, lake)
+        names = RuleNameWatch(lake, lambda: service.rules)
         names.start()
         failed_s = None
         while not stopping.is_set():
             try:
-                process.look()
-                failed_s, fields = None, process.fields() | names.fields()
+                service.look()
+                failed_s = None
+                fields = service.fields() | names.fields()
                 status.write(**fields, state="waiting" if fields["waiting_for"] else "running")
                 for _ in range(_LOOKS):
-                    if stopping.wait(INTERVAL_S / _LOOKS) or process.has_news():
+                    if stopping.wait(INTERVAL_S / _LOOKS) or service.has_news():
                         break
             except RetryError as error:
-                # For a moment that is usual: another process publishes what this one has committed.
+                # A brief failure is normal while another process publishes this one's commit.
                 failed_s = failed_s or time.monotonic()
-                lasts = time.monotonic() > failed_s + 2 * INTERVAL_S
-                if lasts and str(error) != fields.get("waiting_for"):
-                    _log.warning("alarms wait: %s", error)
+                is_persistent = time.monotonic() > failed_s + 2 * INTERVAL_S
+                if is_persistent and str(error) != fields.get("waiting_for"):
+                    _log.warning("alarm evaluation is delayed: %s", error)
                     fields["waiting_for"] = str(error)
-                if lasts:
+                if is_persistent:
                     status.write(**fields, state="waiting")
-                stopping.wait(INTERVAL_S if lasts else INTERVAL_S / _LOOKS)
+                stopping.wait(INTERVAL_S if is_persistent else INTERVAL_S / _LOOKS)
         names.close()
-        process.close()
+        service.close()
     status.write(state="stopped")
     return 0

@@ -1,6 +1,7 @@
-"""The table `edgewater_alarms`, as people read and change it: a row for each alarm, by its number.
+"""List, acknowledge and mute alarms in the table `edgewater_alarms`, which has one row per alarm number.
 
-Its rows are partial, and no column has two kinds of writers: who confirms an alarm never conflicts with what ends it.
+Writers append partial rows, which are merged on read. The service and users set different columns, so acknowledging an
+alarm never conflicts with ending it.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ LISTED_MAX = 1000
 
 
 def column(name: str, kind: pa.DataType | None = None, fold: str = "last(changed_at)") -> pa.Field:
-    """Of partial rows; by default text, of which the last counts."""
+    """Define a column of partial rows. By default it is a string column in which the latest value wins."""
     return pa.field(name, pa.string() if kind is None else kind, metadata={FOLD: fold.encode()})
 
 
@@ -36,7 +37,7 @@ SCHEMA = pa.schema(
         *(column(name, pa.float64()) for name in ("value", "bound")),
         column("told"),
         column("confirmation_told", pa.bool_()),
-        # People's:
+        # The columns that users write:
         *map(column, ("confirmed_by", "note")),
         *(column(name, TIME) for name in ("confirmed", "muted_until")),
     ]
@@ -44,35 +45,41 @@ SCHEMA = pa.schema(
 
 
 def listed(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
-    """The open ones, then those that changed `since`, LISTED_MAX at most; `told` says how far its messages are."""
+    """Return the open alarms, then those that changed after `since`, up to LISTED_MAX in total.
+
+    The `told` value of each lists its receivers, with the delivery state of those that have not been notified.
+    """
     if ALARMS not in snapshot.tables:
         return []
     sql = f"""FROM {ALARMS} WHERE state = 'raised' OR changed_at > ?
         ORDER BY state != 'raised', state = 'raised' AND severity != 'critical', alarm DESC LIMIT {LISTED_MAX}"""
     alarms = {str(row["alarm"]): row for row in snapshot.query(sql, [since]).dicts()}
     answers = {}
-    if MESSAGES in snapshot.tables and "number" in {one.name for one in snapshot.columns(MESSAGES)}:
+    if MESSAGES in snapshot.tables and "number" in {field.name for field in snapshot.columns(MESSAGES)}:
         sql = f"SELECT number, receiver, answer FROM {MESSAGES} WHERE number IN ? ORDER BY made_at"  # noqa: S608
         rows = snapshot.query(sql, [["", *alarms]]).dicts()
         answers = {(row["number"], row["receiver"]): row["answer"] or "waits" for row in rows}
     for number, row in alarms.items():
-        each = [(name, answers.get((number, name), "sent")) for name in row["told"].splitlines()]
-        row["told"] = ", ".join(name if answer == "sent" else f"{name} ({answer})" for name, answer in each)
+        outcomes = [(name, answers.get((number, name), "sent")) for name in row["told"].splitlines()]
+        row["told"] = ", ".join(name if answer == "sent" else f"{name} ({answer})" for name, answer in outcomes)
     return [*alarms.values()]
 
 
 def confirm(lake: Commits, number: int, who: str, note: str = "") -> None:
-    """Say that `who` has it. RejectError: there is no such alarm."""
+    """Record that `who` has acknowledged an alarm. Raise RejectError if the alarm does not exist."""
     _change(lake, number, confirmed_by=who, confirmed=datetime.now(UTC), note=note or None)
 
 
 def mute(lake: Commits, number: int, seconds: float) -> None:
-    """For so long, hold back what people would hear of its rule and device. RejectError."""
+    """Hold back mail and chat notifications for an alarm's rule and device for `seconds`.
+
+    Raise RejectError if the alarm does not exist.
+    """
     _change(lake, number, muted_until=datetime.now(UTC) + timedelta(seconds=min(seconds, 1e9)))
 
 
 def _change(lake: Commits, number: int, **values: Any) -> None:
     snapshot = lake.snapshot()
     if ALARMS not in snapshot.tables or not len(snapshot.query(f"FROM {ALARMS} WHERE alarm = ?", [number])):
-        raise RejectError(f"there is no alarm {number}; `edgewater alarms list` has their numbers")
+        raise RejectError(f"there is no alarm {number}; `edgewater alarms list` shows the numbers")
     lake.write({ALARMS: pa.Table.from_pylist([{"alarm": number, "changed_at": datetime.now(UTC), **values}], SCHEMA)})

@@ -1,7 +1,7 @@
-"""One reading of one device, value by value in the order of time. Pure.
+"""Evaluate threshold rules on one series (one reading of one device), value by value in time order, without I/O.
 
-A run begins with the first value beyond a limit and ends with the first that the alarm takes for over. It is an alarm
-when it has lasted for long enough.
+A run starts with the first value beyond a threshold, and ends with the first value that clears the rule. It becomes an
+alarm when it has lasted long enough.
 """
 
 from __future__ import annotations
@@ -20,44 +20,44 @@ _SPANS_MAX = 8
 
 
 class Run(msgspec.Struct):
-    """Of one alarm."""
+    """The state of one rule since a series crossed its threshold."""
 
     since: datetime
     bound: float
     value: float | None = None
     raised: bool = False
     assumed: bool = False
-    """Raised since its last value held for long enough; the next one may show that it did not."""
+    """True if the alarm was raised because no newer value arrived in time. The next value may disprove it."""
     over: datetime | None = None
     recent: int = 0
-    """A bit for each of the last values: whether it was beyond."""
+    """One bit for each recent value, set if the value was beyond the threshold."""
 
 
 class Series(msgspec.Struct):
-    """What is remembered of a reading that was beyond a limit at some time."""
+    """The stored state of a series that has been beyond a threshold at some time."""
 
     device: str
     reading: str
     runs: dict[str, Run] = {}
     spans: list[tuple[datetime, datetime]] = []
-    """From when to when it had any runs. Outside them nothing is remembered, so judging can begin anew there."""
+    """The periods in which the series had a run. There is no state between them, so evaluation can restart there."""
     received: datetime | None = None
 
     def is_late(self, at: datetime) -> bool:
-        """Whether a value of that time may change what was judged."""
+        """Return True if a value with the time `at` may change earlier results."""
         return bool(self.spans) and at <= self.spans[-1][1]
 
     def back_to(self, at: datetime) -> datetime:
-        """Forget what a value of that time may change; from when on values are to be judged."""
+        """Discard the state that a value at `at` may change. Return the time from which to evaluate values again."""
         while self.is_late(at):
             at = min(at, self.spans.pop()[0])
             self.runs.clear()
         return at
 
     def judge(self, alarms: Sequence[Alarm], at: datetime, value: float) -> list[Current]:
-        """Take the next value; the alarms that it ends."""
+        """Process the next value, and return the alarms that it ends."""
         had_runs = bool(self.runs)
-        ended = [one for alarm in alarms if (one := self._judge(alarm, at, value)) is not None]
+        ended = [occurrence for alarm in alarms if (occurrence := self._judge(alarm, at, value)) is not None]
         if had_runs:
             self.spans[-1] = self.spans[-1][0], at
         elif self.runs:
@@ -67,42 +67,44 @@ class Series(msgspec.Struct):
         return ended
 
     def _judge(self, alarm: Alarm, at: datetime, value: float) -> Current | None:
-        counts = alarm.counts_at(at)
-        run, bound = self.runs.get(alarm.name), alarm.beyond(value) if counts else None
+        is_active = alarm.counts_at(at)
+        run = self.runs.get(alarm.name)
+        bound = alarm.beyond(value) if is_active else None
         if run is None:
             if bound is None:
                 return None
             run = self.runs[alarm.name] = Run(at, bound)
         if bound is not None and not run.raised:
             run.value, run.bound = value, bound
-        is_over = not counts or alarm.is_over(value)
+        is_cleared = not is_active or alarm.is_over(value)
         if alarm.times is not None:
             run.recent = (run.recent << 1 | (bound is not None)) % (1 << alarm.times[1])
-            is_over = is_over and not run.recent
+            is_cleared = is_cleared and not run.recent
             run.raised |= run.recent.bit_count() >= alarm.times[0]
-        elif alarm.holds or not is_over:
+        elif alarm.holds or not is_cleared:
             run.raised |= (at - run.since).total_seconds() >= alarm.hold_s
-        run.over = (run.over or at) if is_over else None
+        run.over = (run.over or at) if is_cleared else None
         if run.over is None or (run.raised and (at - run.over).total_seconds() < alarm.ends_after_s):
             return None
         del self.runs[alarm.name]
         return self._found(alarm, run, run.over) if run.raised else None
 
-    def held_until(self, alarms: Sequence[Alarm], landed: datetime) -> bool:
-        """No value has come until `landed`; whether that raises an alarm that `holds`.
+    def held_until(self, alarms: Sequence[Alarm], committed_until: datetime) -> bool:
+        """Assume that the last value held until `committed_until`. Return True if that raises an alarm with `holds`.
 
-        Until the last value time is the device's, since then ours: a wrong clock or a backlog lengthens nothing."""
+        The time up to the last value is measured by the device's clock, and the time since then by the server's. So
+        neither a wrong clock nor a backlog makes a run look longer.
+        """
         changed = False
         for alarm in alarms:
             run = self.runs.get(alarm.name)
             if alarm.holds and run is not None and self.received is not None and not (run.raised or run.assumed):
-                lasted = self.spans[-1][1] - run.since + (landed - self.received)
-                run.assumed = lasted >= timedelta(seconds=alarm.hold_s)
+                duration = self.spans[-1][1] - run.since + (committed_until - self.received)
+                run.assumed = duration >= timedelta(seconds=alarm.hold_s)
                 changed |= run.assumed
         return changed
 
     def lasting(self, alarms: Sequence[Alarm]) -> Iterator[Current]:
-        """The alarms that there are now."""
         for alarm in alarms:
             if (run := self.runs.get(alarm.name)) is not None and (run.raised or run.assumed):
                 yield self._found(alarm, run, None)

@@ -1,10 +1,12 @@
-"""The alarms that there are, numbered: what is found is held against them, and each difference is an event.
+"""Track open and recent alarms.
 
-Whoever was told that one began is told that it is over, or that it is taken back, since late rows have shown that it
-never was. One that is over before it is known is one event.
+Each evaluation is compared with the stored alarms. Every change (raised, ended, retracted) becomes an event for the
+alarm's receivers. An alarm is retracted ("taken back") when late rows show that it should not have been raised. An
+alarm that has already ended when it is detected produces a single event.
 
-**Delivery**: the caller stores `changes` with the messages of `events`. **Bounds**: open alarms, and those of the last
-REMEMBERED.
+Guarantees: the caller stores `take_changes()` in the same transaction as the notifications for `events`.
+
+Limits: memory holds the open alarms and those of the last HISTORY_PERIOD.
 """
 
 from __future__ import annotations
@@ -28,11 +30,14 @@ __all__ = ["Book", "Entry"]
 
 REMEMBERED = timedelta(days=30)
 _NEWS = timedelta(days=1)
-"""What was over for longer when it became known is in the table only."""
+"""An alarm that had ended longer ago than this when it was detected is stored, but nobody is notified."""
 
 
 class Entry(msgspec.Struct, kw_only=True, eq=False):
-    """Edgewater's columns of one alarm. `subject` is what later messages call it, `told` has a receiver a line."""
+    """The columns of an alarm that the service writes.
+
+    `subject` names the alarm in later notifications. `told` lists its receivers, one per line.
+    """
 
     alarm: int
     state: str = "raised"
@@ -54,19 +59,22 @@ class Entry(msgspec.Struct, kw_only=True, eq=False):
 
     @property
     def whose(self) -> Whose:
-        """As `Current.whose`."""
+        """The same key as `Occurrence.key`."""
         return self.rule, self.device, "" if self.device else self.site, self.reading
 
 
 class Book:
-    """Of one lake, in which alarms were first judged at `began`. `use` it first."""
+    """The alarms of one lake. Call `set_rules()` before any other method.
 
-    def __init__(self, snapshot: Snapshot, began: datetime, now: datetime) -> None:
+    `first_run_at` is when alarms were first evaluated on this lake. Nobody is notified of alarms that ended earlier.
+    """
+
+    def __init__(self, snapshot: Snapshot, first_run_at: datetime, now: datetime) -> None:
         self.open: dict[Whose, Entry] = {}
         self.muted: dict[Whose, datetime] = {}
         self.events: list[tuple[Entry, str, str]] = []
-        """The alarm, what happened, and that in words."""
-        self._began = began
+        """The changes that need a notification, as tuples of alarm, event name and text."""
+        self._began = first_run_at
         self._of_series = defaultdict[tuple[str, str], list[Entry]](list)
         self._changed: set[Entry] = set()
         self._number = 0
@@ -86,93 +94,104 @@ class Book:
             self._of_series[entry.device, entry.reading].append(entry)
         return entry
 
-    def use(self, rules: Rules, known: Known, now: datetime) -> None:
-        """These rules and this register from now on: alarms that they do not have end."""
-        self._rules, self._known = rules, known
-        for entry in [one for one in self.open.values() if one.kind != "own"]:
+    def use(self, rules: Rules, device_details: Known, now: datetime) -> None:
+        """Switch to these rules and registry values, and end the open alarms that they no longer cover."""
+        self._rules = rules
+        self._known = device_details
+        for entry in [alarm for alarm in self.open.values() if alarm.kind != "own"]:
             rule = rules.alarms.get(entry.rule)
             same = rule is not None and rule.kind == entry.kind and rule.reading in ("", entry.reading)
-            if rule is None or not same or (entry.device and not rule.watches(entry.device, known(entry.device))):
+            if (
+                rule is None
+                or not same
+                or (entry.device and not rule.watches(entry.device, device_details(entry.device)))
+            ):
                 self._end(entry, now, "it is not watched any more")
 
     def lasting(self, kind: str) -> list[Current]:
-        """The open ones of a kind of rule."""
+        """Return the open alarms of one kind of rule."""
         return [
             Current(self._rules.alarms[rule], device, reading, entry.since, site=site)
             for (rule, device, site, reading), entry in self.open.items()
             if entry.kind == kind
         ]
 
-    def judged(self, judged: Judged, now: datetime) -> None:
-        """Take what a series' values say. An alarm whose beginning or end has moved stays the same."""
-        known, rules = self._of_series[judged.device, judged.reading], {rule.name for rule in judged.rules}
-        known[:] = [one for one in known if one.state != "taken back" and now - (one.until or now) < REMEMBERED]
-        left = defaultdict[str, list[Entry]](list)
-        for one in sorted(known, key=lambda one: one.since):
-            if one.rule in rules and (one.until is None or (judged.start is not None and one.since >= judged.start)):
-                left[one.rule].append(one)
+    def judged(self, evaluation: Judged, now: datetime) -> None:
+        """Apply the evaluation of a series. An alarm whose start or end has moved keeps its number."""
+        history = self._of_series[evaluation.device, evaluation.reading]
+        rules = {rule.name for rule in evaluation.rules}
+        history[:] = [
+            record for record in history if record.state != "taken back" and now - (record.until or now) < REMEMBERED
+        ]
+        unmatched = defaultdict[str, list[Entry]](list)
+        for record in sorted(history, key=lambda record: record.since):
+            if record.rule in rules and (
+                record.until is None or (evaluation.start is not None and record.since >= evaluation.start)
+            ):
+                unmatched[record.rule].append(record)
         new = []
-        for found in judged.found:
-            entry = next((one for one in left[found.alarm.name] if _is_same(one, found)), None)
+        for occurrence in evaluation.found:
+            entry = next((record for record in unmatched[occurrence.alarm.name] if _is_same(record, occurrence)), None)
             if entry is None:
-                new.append(found)
+                new.append(occurrence)
                 continue
-            left[entry.rule].remove(entry)
-            if (entry.since, entry.until) != (found.since, found.until):
+            unmatched[entry.rule].remove(entry)
+            if (entry.since, entry.until) != (occurrence.since, occurrence.until):
                 self._changed.add(entry)
-                entry.since, entry.until = found.since, found.until
-                if entry.state == "raised" and found.until is not None:
-                    self._end(entry, found.until)
-        for entry in (one for entries in left.values() for one in entries):
+                entry.since, entry.until = occurrence.since, occurrence.until
+                if entry.state == "raised" and occurrence.until is not None:
+                    self._end(entry, occurrence.until)
+        for entry in (record for entries in unmatched.values() for record in entries):
             entry.reason = "readings that came late"
             self._close(entry, "taken back", f"Taken back, by {entry.reason}: {entry.text}")
-        for found in new:
-            self._new(found, now)
+        for occurrence in new:
+            self._new(occurrence, now)
 
     def present(self, kind: str, current: Iterable[Current], now: datetime) -> None:
-        """These are all that there are of a kind, and those that have just ended."""
-        left = {whose: entry for whose, entry in self.open.items() if entry.kind == kind}
-        for found in sorted(current, key=lambda one: one.until is None):
-            entry = left.pop(found.whose, None)
-            if entry is None and found.until is None:
-                self._new(found, now)
-            elif entry is not None and found.until is not None:
-                self._end(entry, found.until)
-        for entry in left.values():
+        """Apply the evaluation of a kind of rule. `current` must hold all its open alarms and those that just ended."""
+        unmatched = {key: entry for key, entry in self.open.items() if entry.kind == kind}
+        for occurrence in sorted(current, key=lambda item: item.until is None):
+            entry = unmatched.pop(occurrence.whose, None)
+            if entry is None and occurrence.until is None:
+                self._new(occurrence, now)
+            elif entry is not None and occurrence.until is not None:
+                self._end(entry, occurrence.until)
+        for entry in unmatched.values():
             self._end(entry, now, "it is not expected any more" if kind == "silence" else None)
 
-    def _new(self, found: Current, now: datetime) -> None:
-        if now - (found.until or now) >= REMEMBERED:
-            return  # it may be in the table already
-        rule, known = found.alarm, self._known(found.device)
-        text, subject = found.words(known, self._rules.zone)
-        is_news = found.until is None or found.until >= max(self._began, now - _NEWS)
+    def _new(self, occurrence: Current, now: datetime) -> None:
+        if now - (occurrence.until or now) >= REMEMBERED:
+            return  # It may be in the table already, and is too old to be matched.
+        rule = occurrence.alarm
+        details = self._known(occurrence.device)
+        text, subject = occurrence.words(details, self._rules.zone)
+        should_notify = occurrence.until is None or occurrence.until >= max(self._began, now - _NEWS)
         entry = Entry(
             alarm=self._number + 1,
-            state="ended" if found.until else "raised",
+            state="ended" if occurrence.until else "raised",
             rule=rule.name,
             kind=rule.kind,
             severity=rule.severity,
-            device=found.device,
-            site=found.site or known.get("site", ""),
-            reading=found.reading,
+            device=occurrence.device,
+            site=occurrence.site or details.get("site", ""),
+            reading=occurrence.reading,
             text=text,
             subject=subject,
-            since=found.since,
-            value=found.value,
-            bound=found.bound,
-            told="\n".join(rule.to) if is_news else "",
+            since=occurrence.since,
+            value=occurrence.value,
+            bound=occurrence.bound,
+            told="\n".join(rule.to) if should_notify else "",
         )
         self._changed.add(self._add(entry))
-        if found.until is None:
+        if occurrence.until is None:
             self.events.append((entry, "raised", text))
         else:
-            self._end(entry, found.until)
+            self._end(entry, occurrence.until)
 
     def _end(self, entry: Entry, until: datetime, reason: str | None = None) -> None:
         entry.until, entry.reason = until, reason
-        lasted = " to ".join(time_text(at, self._rules.zone) for at in (entry.since, until))
-        self._close(entry, "ended", f"Over: {entry.subject}, {lasted}" + (f" ({reason})" if reason else ""))
+        period = " to ".join(time_text(at, self._rules.zone) for at in (entry.since, until))
+        self._close(entry, "ended", f"Over: {entry.subject}, {period}" + (f" ({reason})" if reason else ""))
 
     def _close(self, entry: Entry, state: str, text: str) -> None:
         if self.open.get(entry.whose) is entry:
@@ -182,35 +201,35 @@ class Book:
         self.events.append((entry, state, text))
 
     def hear_people(self, snapshot: Snapshot, now: datetime) -> None:
-        """Take what was confirmed and muted."""
+        """Apply the acknowledgements and mutes that users have written to the alarms table."""
         sql = f"FROM {ALARMS} WHERE muted_until > ? OR (state = 'raised' AND confirmed IS NOT NULL)"
         self.muted = {}
         for row in snapshot.query(sql, [now]).dicts():
-            whose = msgspec.convert(row, Entry).whose
+            key = msgspec.convert(row, Entry).whose
             if row["muted_until"] is not None:
-                self.muted[whose] = row["muted_until"]
-            entry = self.open.get(whose)
+                self.muted[key] = row["muted_until"]
+            entry = self.open.get(key)
             if row["confirmed"] and entry is not None and entry.alarm == row["alarm"] and not entry.confirmation_told:
                 entry.confirmation_told = True
                 self._changed.add(entry)
                 self.events.append((entry, "confirmed", f"Confirmed by {shown(row['confirmed_by'])}: {entry.subject}"))
 
     def changes(self, now: datetime) -> dict[str, pa.Table]:
-        """What is to be stored since this was asked."""
+        """Return the rows of the alarms that have changed since the last call, by table."""
         rows = [{**msgspec.structs.asdict(entry), "changed_at": now} for entry in self._changed]
         self._changed = set()
         return {ALARMS: pa.Table.from_pylist(rows, SCHEMA)} if rows else {}
 
 
-def _is_same(entry: Entry, found: Current) -> bool:
-    """Whether their times overlap; one that has ended does not open again."""
-    if found.until is None:
+def _is_same(entry: Entry, occurrence: Current) -> bool:
+    """Return True if the two periods overlap. An alarm that has ended is never reopened."""
+    if occurrence.until is None:
         return entry.until is None
-    return entry.since <= found.until and found.since <= (entry.until or found.since)
+    return entry.since <= occurrence.until and occurrence.since <= (entry.until or occurrence.since)
 
 
 def _of_messages(snapshot: Snapshot) -> Iterator[Entry]:
-    """The open alarms of commit 2a3e8d6, which stores their messages alone."""
+    """Rebuild the open alarms of older versions (commit 2a3e8d6), which stored only the notifications."""
     sql = f"""SELECT alarm AS rule, device, site, reading, since::TIMESTAMPTZ AS since, min(severity) AS severity,
         min(text) AS text, min(text) AS subject, string_agg(receiver, chr(10)) AS told FROM (FROM {MESSAGES}
             QUALIFY made_at = max(made_at) OVER (PARTITION BY split_part(message, '-', 1), receiver))

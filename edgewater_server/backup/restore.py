@@ -20,7 +20,7 @@ from edgewater.system.durable_copies import PIECE_BYTES, compute_checksum, copy_
 from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater_server.status.data_directory import RESTORING, DirectoryLock
 from lake.commits import storage_of
-from lake.stores import paths as layout
+from lake.stores.paths import CHECKPOINTS, IDENTITY, TABLES
 from lake.stores.storage import Storage
 
 from .folder import is_backup
@@ -174,15 +174,15 @@ def _move_up(staging: Path, directory: Path) -> None:
 
 def _check_storage(storage: Storage, lake: str) -> None:
     """Raise StopError if there is a lake, or a part of one that no interrupted restore has left."""
-    has_files = storage.list(layout.TABLES) or storage.list(layout.CHECKPOINTS)
-    if storage.size(layout.IDENTITY) is not None or (has_files and storage.size(RESTORING) is None):
+    has_files = storage.list(TABLES) or storage.list(CHECKPOINTS)
+    if storage.size(IDENTITY) is not None or (has_files and storage.size(RESTORING) is None):
         raise StopError(f"there is already a lake at {lake}; name an empty location with --lake")
 
 
 def _upload_lake(backup: Path, manifest: Manifest, storage: Storage) -> None:
     """Upload the lake's files, `lake.json` last. Until then, the object `RESTORING` lists them for the next attempt."""
     paths = [path.removeprefix("lake/") for path in manifest.files if path.startswith("lake/")]
-    paths.remove(layout.IDENTITY)
+    paths.remove(IDENTITY)
     storage.make_folders()
     _check_storage(storage, storage.location(""))
     _undo_upload(storage)
@@ -202,7 +202,7 @@ def _upload_lake(backup: Path, manifest: Manifest, storage: Storage) -> None:
         with contextlib.suppress(EdgewaterError, OSError):
             _undo_upload(storage)
         raise
-    storage.create(layout.IDENTITY, (backup / "lake" / layout.IDENTITY).read_bytes(), "lake.create")
+    storage.create(IDENTITY, (backup / "lake" / IDENTITY).read_bytes(), "lake.create")
     storage.delete(RESTORING)
 
 

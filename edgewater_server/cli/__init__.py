@@ -1,1 +1,1 @@
-"""The commands that run and examine whole deployments."""
+"""The commands that run and inspect a deployment. Each module defines the arguments and handlers of its commands."""

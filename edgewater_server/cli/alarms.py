@@ -1,4 +1,4 @@
-"""`edgewater alarms check|test|try|run|list|confirm|mute`."""
+"""The commands `edgewater alarms check|test|try|run|list|ack|mute`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ import sys
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from edgewater.errors import RejectError, SettingsError, StopError
+from edgewater.text.plurals import count_of
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import opened_lake
 
@@ -22,51 +23,53 @@ _SHOWN_MAX = 100
 
 
 def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
-    """`edgewater alarms ...`."""
+    """Add the subcommands of `edgewater alarms`."""
     commands = parser.add_subparsers(dest="alarms_command", metavar="COMMAND", required=True)
-    _command(commands, "check", _check, "read the alarms of a settings file, and say what they watch", "")
-    past = _command(
+    _command(commands, "check", _check, "validate the alarm rules in a settings file, and list them", "")
+    backtest = _command(
         commands,
         "test",
         _test,
-        "what would have been an alarm, over rows that the lake has; tells nobody",
+        "backtest the rules on the rows in the lake, without notifying anyone",
         " --since '7 days'",
     )
-    past.add_argument(
+    backtest.add_argument(
         "--since", default="1 day", metavar="TIME", help="'3 h', '7 days', yesterday or 2026-01-01 (default: 1 day)"
     )
-    test = _command(commands, "try", _try, "send a message to a receiver, as an alarm would", " shift")
-    test.add_argument("receiver", help="NAME of [to.NAME]")
+    try_parser = _command(commands, "try", _try, "send a test notification to a receiver", " shift")
+    try_parser.add_argument("receiver", help="the NAME in [to.NAME]")
     run = _command(
         commands,
         "run",
         _run,
-        "judge what comes and tell who is to know, as `edgewater up` does",
+        "evaluate alarm rules and send notifications (`edgewater up` does this for you)",
         " --config plant.toml --dir edgewater-data",
     )
     run.add_argument("--run-dir", type=Path, help="directory for the status file")
-    told = _command(
-        commands, "list", _list, "open alarms and those of the last day, and who was told", "", config=False
+    list_parser = _command(
+        commands, "list", _list, "list open alarms and those of the last day, and who was notified", "", config=False
     )
-    confirm = _command(
-        commands, "confirm", _confirm, "say that you have an alarm", " 17 --note 'on my way'", config=False
+    ack = _command(commands, "ack", _confirm, "acknowledge an alarm", " 17 --note 'on my way'", config=False)
+    # The former name still works. argparse's `aliases` would list it in --help.
+    cast("dict[str, Any]", commands.choices)["confirm"] = ack
+    ack.add_argument("--note", default="", help="a note for other users")
+    mute = _command(
+        commands, "mute", _mute, "pause mail and chat notifications for an alarm", " 17 --for 8h", config=False
     )
-    confirm.add_argument("--note", default="", help="for the others")
-    mute = _command(commands, "mute", _mute, "hold back what people would hear of it", " 17 --for 8h", config=False)
-    mute.add_argument("--for", dest="time", default="8h", help="how long (default: %(default)s); 0s ends it")
-    for each in (confirm, mute):
-        each.add_argument("number", type=int, help="as `edgewater alarms list` has it")
-    for each in (past, run, told, confirm, mute):
-        each.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory")
+    mute.add_argument("--for", dest="time", default="8h", help="how long (default: %(default)s); 0s unmutes")
+    for command in (ack, mute):
+        command.add_argument("number", type=int, help="the alarm's number, from `edgewater alarms list`")
+    for command in (backtest, run, list_parser, ack, mute):
+        command.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory")
 
 
 def _command(
-    commands: Any, name: str, run: Any, told: str, example: str, *, config: bool = True
+    commands: Any, name: str, run: Any, summary: str, example: str, *, config: bool = True
 ) -> argparse.ArgumentParser:
     parser: argparse.ArgumentParser = commands.add_parser(
         name,
-        help=told,
-        description=f"{told[0].upper()}{told[1:]}.",
+        help=summary,
+        description=f"{summary[0].upper()}{summary[1:]}.",
         epilog=f"examples:\n  edgewater alarms {name}{example}\n",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -80,9 +83,9 @@ def _check(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.config import Rules
 
     rules = Rules(arguments.config)
-    print(f"{len(rules.alarms)} alarms tell {len(rules.receivers)} receivers")
+    print(f"{count_of(len(rules.alarms), 'alarm')}, {count_of(len(rules.receivers), 'receiver')}")
     for alarm in rules.alarms.values():
-        print(f"  {alarm.name}: {alarm.condition}, tells {', '.join(alarm.to) or 'nobody'}")
+        print(f"  {alarm.name}: {alarm.condition}, notifies {', '.join(alarm.to) or 'nobody'}")
     for result in rules.results:
         print(f"  rows of {result.table} go to {result.receiver}")
     return 0
@@ -99,24 +102,25 @@ def _test(arguments: argparse.Namespace) -> int:
 
     rules = Rules(arguments.config)
     with opened_lake(arguments.dir) as lake:
-        known = known_devices(registered(lake.snapshot()))
+        device_details = known_devices(registered(lake.snapshot()))
         for warning in check_names(lake.snapshot(), list_rule_references(rules)):
             print(f"warning: {escaped(str(warning))}", file=sys.stderr)
-        found = past_alarms(lake, rules, known, _since(arguments.since))
+        occurrences = past_alarms(lake, rules, device_details, _since(arguments.since))
     rows = [
         {
-            "since": one.since,
-            "until": one.until,
-            "text": one.words(known(one.device), rules.zone)[0],
-            "to": ", ".join(one.alarm.to),
+            "since": occurrence.since,
+            "until": occurrence.until,
+            "text": occurrence.words(device_details(occurrence.device), rules.zone)[0],
+            "to": ", ".join(occurrence.alarm.to),
         }
-        for one in found[:_SHOWN_MAX]
+        for occurrence in occurrences[:_SHOWN_MAX]
     ]
-    print_table(rows, "nothing would have been an alarm")
-    counts = Counter(one.alarm.name for one in found)
+    print_table(rows, "no alarm would have been raised")
+    counts = Counter(occurrence.alarm.name for occurrence in occurrences)
     for name in rules.alarms:
-        lasting = sum(one.until is None for one in found if one.alarm.name == name)
-        print(f"{name}: {counts[name]:,} times" + (f", {lasting:,} last" if lasting else ""))
+        open_count = sum(occurrence.until is None for occurrence in occurrences if occurrence.alarm.name == name)
+        times = "time" if counts[name] == 1 else "times"
+        print(f"{name}: {counts[name]:,} {times}" + (f", {open_count:,} still open" if open_count else ""))
     return 0
 
 
@@ -139,13 +143,13 @@ def _try(arguments: argparse.Namespace) -> int:
     if arguments.receiver not in rules.receivers:
         raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {', '.join(rules.receivers) or 'none'}")
     fields = dict.fromkeys(FIELDS, "")
-    fields |= {"alarm": "try", "event": "try", "text": "Edgewater can reach you: alarms will come like this."}
+    fields |= {"alarm": "try", "event": "try", "text": "Edgewater can reach you: alarms will arrive like this."}
     message = Message(f"try-{secrets.token_hex(8)}", arguments.receiver, datetime.now(UTC), fields)
     try:
-        [answer] = deliver(rules, rules.receivers[arguments.receiver], [message])
-    except Exception as error:  # noqa: BLE001 - whatever a server or its library says is the answer
+        [outcome] = deliver(rules, rules.receivers[arguments.receiver], [message])
+    except Exception as error:  # noqa: BLE001 - any error of a client library is a failed delivery
         raise StopError(f"[to.{arguments.receiver}]: {reason_of(error)}") from None
-    print(f"{answer} to {arguments.receiver}" if answer == "sent" else f"{arguments.receiver}: {answer}")
+    print(f"{outcome} to {arguments.receiver}" if outcome == "sent" else f"{arguments.receiver}: {outcome}")
     return 0
 
 
@@ -161,8 +165,8 @@ def _list(arguments: argparse.Namespace) -> int:
 
     with opened_lake(arguments.dir) as lake:
         rows = listed(lake.snapshot(), datetime.now(UTC) - timedelta(days=1))
-    shown = ("alarm", "state", "since", "text", "told", "confirmed_by")
-    print_table([{name: row[name] for name in shown} for row in rows], "no alarm is open, and none was in the last day")
+    columns = ("alarm", "state", "since", "text", "told", "confirmed_by")
+    print_table([{name: row[name] for name in columns} for row in rows], "no alarm is open or changed in the last day")
     return 0
 
 
@@ -171,7 +175,7 @@ def _confirm(arguments: argparse.Namespace) -> int:
 
     with opened_lake(arguments.dir) as lake:
         confirm(lake, arguments.number, getpass.getuser(), arguments.note)
-    print(f"alarm {arguments.number} is confirmed")
+    print(f"alarm {arguments.number} is acknowledged")
     return 0
 
 

@@ -1,4 +1,4 @@
-"""`edgewater backup` and `edgewater restore`: a copy of all that a stack has, made while it runs, and the way back."""
+"""The commands `edgewater backup`, which copies a running stack, and `edgewater restore`."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ examples:
 def add_backup_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater backup` to its parser."""
     parser.description = (
-        "Copies the stack's folder into a new one in FOLDER, consistently, while `edgewater up` runs: tables, rows on "
-        "their way, devices' buffers, certificates, ports. A manifest records the size and checksum of every file. "
+        "Copies the stack's folder into a new one in FOLDER, consistently, while `edgewater up` runs: tables, the "
+        "message log, devices' spools, certificates, ports. A manifest records the size and checksum of every file. "
         "Table files that are intact in the previous backup are hard-linked and take no additional space."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _BACKUP_EXAMPLES
     action = parser.add_mutually_exclusive_group(required=True)
-    action.add_argument("folder", type=Path, nargs="?", metavar="FOLDER", help="where copies are; best on another disk")
+    action.add_argument("folder", type=Path, nargs="?", metavar="FOLDER", help="backup folder, ideally on another disk")
     action.add_argument("--verify", type=Path, metavar="COPY", help="check every file of this backup; make no new one")
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
@@ -68,7 +68,7 @@ def add_restore_command(parser: argparse.ArgumentParser) -> None:
 
 def _count(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number from 1 on")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer")
     return int(text)
 
 
@@ -83,16 +83,16 @@ def _back_up(arguments: argparse.Namespace) -> int:
 
     if arguments.verify:
         return _verify(arguments)
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     check_not_restoring(arguments.dir)
     lake = lake_of(arguments.dir, look(arguments.dir, dict))
-    made = back_up(arguments.dir, lake, arguments.folder, _warn)
+    backup = back_up(arguments.dir, lake, arguments.folder, _warn)
     print(
-        f"{made.path}: the tables as of transaction {made.transaction}, {made.table_bytes / 1e6:,.1f} MB, of which "
-        f"{made.new_bytes / 1e6:,.1f} MB are new; {time.monotonic() - began_s:.1f} s"
+        f"{backup.path}: the tables as of transaction {backup.transaction}, {backup.table_bytes / 1e6:,.1f} MB, "
+        f"of which {backup.new_bytes / 1e6:,.1f} MB are new; {time.monotonic() - started_s:.1f} s"
     )
     if arguments.keep:
-        for path in delete_older_backups(made, arguments.keep, _warn):
+        for path in delete_older_backups(backup, arguments.keep, _warn):
             print(f"deleted {path}")
     return 0
 

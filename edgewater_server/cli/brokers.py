@@ -1,6 +1,6 @@
-"""The commands `edgewater mqtt ...` and `edgewater kafka ...`: what they take, and where they go.
+"""The commands `edgewater mqtt ...` and `edgewater kafka ...`.
 
-Heavy libraries are imported when a command runs.
+Large libraries are imported only when a command runs.
 """
 
 from __future__ import annotations
@@ -60,13 +60,13 @@ def add_mqtt_commands(parser: argparse.ArgumentParser) -> None:
         ),
     )
     acl.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help=_CONFIG_HELP.format("mosquitto"))
-    acl.add_argument("--grants", default=None, metavar="TEXT", help="further rules, separated by semicolons")
+    acl.add_argument("--grants", default=None, metavar="TEXT", help="additional rules, separated by semicolons")
     acl.set_defaults(run=_print_mosquitto_acl)
     passwords = commands.add_parser(
         "passwords",
         help="print the password_file for Mosquitto: users of `edgewater enroll NAME --password`",
         description="Print the password_file for Mosquitto, with a hash for each user of `edgewater enroll NAME "
-        "--password`. Their rights are in the acl_file: give `edgewater mqtt acl` the same --passwords.",
+        "--password`. Their permissions are in the acl_file: give `edgewater mqtt acl` the same --passwords.",
         epilog="examples:\n  edgewater mqtt passwords --passwords edgewater-ca/passwords > broker/passwords\n",
     )
     passwords.add_argument(
@@ -75,13 +75,12 @@ def add_mqtt_commands(parser: argparse.ArgumentParser) -> None:
     passwords.set_defaults(run=_print_mosquitto_passwords)
     for command in (acl, passwords):
         command.add_argument(
-            "--passwords", default=None, metavar="FILE", help="what `edgewater enroll NAME --password` writes in the CA"
+            "--passwords", default=None, metavar="FILE", help="the CA's file from `edgewater enroll NAME --password`"
         )
 
 
 def add_kafka_commands(parser: argparse.ArgumentParser) -> None:
-    """Add `up`, `down`, `status` (Apache Kafka on this machine, in the background), `run` (in the foreground) and
-    `fetch` (its jars, ahead of time)."""
+    """Add `up`, `down` and `status` (for a background cluster), `run` (foreground) and `fetch` (download the jars)."""
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
     _add_kafka_background(commands)
     run = commands.add_parser(
@@ -111,23 +110,23 @@ def _add_kafka_background(commands: argparse._SubParsersAction[argparse.Argument
         "up",
         help="start one or three nodes of Apache Kafka in the background (needs Java and Maven)",
         description="Start one or three nodes of Apache Kafka on this machine in the background, and return when they "
-        "serve clients. Started again on the same directory it is the same cluster, at the same ports. A node that "
-        "ends by itself is started again. Exit status: 0 when it runs, also when it ran already.",
+        "serve clients. A restart on the same directory resumes the same cluster on the same ports. A node that "
+        "exits is restarted. Exit status: 0 if the cluster is running, even if it already was.",
         epilog="examples:\n  edgewater kafka up --dir kafka-data --nodes 3\n"
         "  edgewater kafka up --dir kafka-data --nodes 3 --host log.lan --identity identities/log\n",
     )
     down = commands.add_parser(
         "down",
-        help="end the cluster in the background",
-        description="End the nodes in order, and return when they have ended; what does not end is killed. Nothing of "
-        "the data is removed. Exit status: 0, also when none ran.",
+        help="stop the background cluster",
+        description="Stop the nodes gracefully and wait for them to exit. A node that does not exit is killed. No "
+        "data is removed. Exit status: 0, even if no cluster was running.",
         epilog="examples:\n  edgewater kafka down --dir kafka-data\n",
     )
     status = commands.add_parser(
         "status",
-        help="how the cluster in the background is",
+        help="show the status of the background cluster",
         description="Show the cluster's nodes and processes, and its quorum and topics as `edgewater cluster status` "
-        "does. Exit status: 0 when all is well; 1 when it does not run or something is wrong.",
+        "does. Exit status: 0 if the cluster is healthy; 1 if it is not running or has a problem.",
         epilog="examples:\n  edgewater kafka status --dir kafka-data\n",
     )
     for command, action in ((up, _kafka_up), (down, _kafka_down), (status, _kafka_status)):
@@ -135,7 +134,7 @@ def _add_kafka_background(commands: argparse._SubParsersAction[argparse.Argument
         command.set_defaults(run=action)
     up.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help=_CONFIG_HELP.format("kafka"))
     add_options(up, KafkaSettings)
-    status.add_argument("--json", action="store_true", help="print all of it as one JSON document")
+    status.add_argument("--json", action="store_true", help="print the status as one JSON document")
 
 
 def _add_places(parser: argparse.ArgumentParser, section: str) -> None:
@@ -151,7 +150,7 @@ def _run_mqtt(arguments: argparse.Namespace) -> int:
 
 
 def _mapped(file: Path | None) -> list[str]:
-    """The topic filters that the file's mappings subscribe to."""
+    """Return the MQTT topic filters that the file's mappings subscribe to."""
     if file is None or "mappings" not in TomlFile.read(file).tables:
         return []
     from stream_jobs.mappings.config import load_mappings
@@ -174,18 +173,18 @@ def _print_mosquitto_acl(arguments: argparse.Namespace) -> int:
 
     flags = {"grants": arguments.grants, "passwords": arguments.passwords}
     settings = load(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
-    found = rules(mapped=_mapped(arguments.config), grants=granted(settings.grants))
+    base_rules = rules(mapped=_mapped(arguments.config), grants=granted(settings.grants))
     sensors = _sensors(settings.passwords) if settings.passwords else {}
-    sys.stdout.write(Access([*found, *(rule for name in sensors for rule in sensor_rules(name))]).text())
+    sys.stdout.write(Access([*base_rules, *(rule for name in sensors for rule in sensor_rules(name))]).text())
     return 0
 
 
 def _sensors(file: str) -> dict[str, Sensor]:
-    """Users with a password; StopError where there is no such file."""
+    """Return the users that have a password. Raise StopError if the file does not exist."""
     from edgewater_server.ca.sensor_passwords import read_sensors
 
     if not Path(file).is_file():
-        raise StopError(f"{file} does not exist; `edgewater enroll NAME --password` makes it, in the CA's folder")
+        raise StopError(f"{file} does not exist; `edgewater enroll NAME --password` creates it in the CA's folder")
     return read_sensors(Path(file))
 
 
@@ -222,20 +221,19 @@ def _kafka_up(arguments: argparse.Namespace) -> int:
             continue
         options += [f"--{name.replace('_', '-')}", str(value).lower() if isinstance(value, bool) else str(value)]
     command = edgewater_command("kafka", "run", "--dir", directory, "--run-dir", directory / "run", *options)
-    asked = {name: value for name, value in flags.items() if value is not None}
-    found, started = up(directory, settings, command, asked)
-    print(
-        f"Kafka serves clients at {found['bootstrap_servers']} ({'' if started else 'already, '}process {found['pid']})"
-    )
+    given_flags = {name: value for name, value in flags.items() if value is not None}
+    cluster, started = up(directory, settings, command, given_flags)
+    already = "" if started else "already, "
+    print(f"Kafka serves clients at {cluster['bootstrap_servers']} ({already}process {cluster['pid']})")
     print(f"logs: {directory / 'kafka.log'} and {directory}/node-*/log")
-    print(f"end it: edgewater kafka down --dir {arguments.dir}")
+    print(f"to stop it: edgewater kafka down --dir {arguments.dir}")
     return 0
 
 
 def _kafka_down(arguments: argparse.Namespace) -> int:
     from edgewater_server.kafka.daemon import down
 
-    print("Kafka has ended" if down(arguments.dir.resolve()) else f"no Kafka runs in {arguments.dir}")
+    print("Kafka has stopped" if down(arguments.dir.resolve()) else f"no Kafka runs in {arguments.dir}")
     return 0
 
 

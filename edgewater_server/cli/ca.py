@@ -1,6 +1,6 @@
-"""The commands `edgewater ca ...` and `edgewater enroll`: what they take, and where they go.
+"""The commands `edgewater ca ...` and `edgewater enroll`.
 
-What needs `cryptography` is imported when a command runs.
+Modules that need `cryptography` are imported only when a command runs.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from edgewater.errors import SettingsError
 from edgewater.settings.loading import add_options, flags_from, load
 from edgewater.settings.values import convert
 from edgewater.system.clock import moment
+from edgewater.text.plurals import count_of
 from edgewater.tls.enrollment_messages import host_and_port
 from edgewater_server.ca.settings import CaSettings
 
@@ -26,7 +27,7 @@ __all__ = ["add_ca_commands", "add_enroll_command"]
 
 DIRECTORY_DEFAULT = Path("edgewater-ca")
 OF_UP = Path("edgewater-data") / "ca"
-"""The one that `edgewater up --host` keeps: it is meant where there is no other."""
+"""The CA that `edgewater up --host` creates. It is the default if DIRECTORY_DEFAULT does not exist."""
 CERTIFICATE_LIFE = "90d"
 LIFE_OF_TOKENS, LIFE_OF_LINES = "1h", "1d"
 _THIS_MACHINE = ("127.0.0.1", "::1", "localhost")
@@ -40,23 +41,24 @@ def add_ca_commands(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
     init = commands.add_parser(
         "init",
-        help="make a CA",
-        description="Make a CA. Whoever can read its directory can be anybody: keep it on a machine of its own.",
+        help="create a CA",
+        description="Create a certificate authority (CA). Anyone who can read its directory can impersonate any "
+        "device or service, so keep it on a dedicated machine.",
         epilog="examples:\n  edgewater ca init --dir /var/lib/edgewater-ca\n",
     )
     init.add_argument(
         "--certificate-life",
         default=CERTIFICATE_LIFE,
         metavar="TIME",
-        help=f"how long certificates hold; renewed at two thirds of it, so a device may be off for the last third "
-        f"(default: {CERTIFICATE_LIFE})",
+        help=f"how long certificates are valid; they are renewed after two thirds of that time, so a device may be "
+        f"offline for the last third (default: {CERTIFICATE_LIFE})",
     )
     init.set_defaults(run=_init)
     serve = commands.add_parser(
         "serve",
-        help="answer devices that enrol and renew (HTTPS)",
-        description="Answer devices and services that enrol and renew, until SIGTERM or Ctrl-C, and keep the "
-        "certificates that `edgewater ca issue` made on this machine fresh.",
+        help="serve enrollment and renewal requests (HTTPS)",
+        description="Serve the enrollment and renewal requests of devices and services until SIGTERM or Ctrl-C. "
+        "Also renew the certificates that `edgewater ca issue` created on this machine.",
         epilog="examples:\n  edgewater ca serve --host 0.0.0.0 --url https://ca.example:8443\n",
     )
     serve.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [ca]")
@@ -65,44 +67,44 @@ def add_ca_commands(parser: argparse.ArgumentParser) -> None:
     serve.set_defaults(run=_serve)
     issue = commands.add_parser(
         "issue",
-        help="make the certificate of a service on this machine",
-        description="Make the key and certificate of a service on this machine, without the network; "
+        help="issue a certificate for a service on this machine",
+        description="Create a key and certificate for a service on this machine, without using the network; "
         "`edgewater ca serve` renews it.",
         epilog="examples:\n  edgewater ca issue service:bridge --out bridge-identity\n"
         "  edgewater ca issue service:mqtt --out mqtt-identity --host mqtt.example "
         '--reload "systemctl reload mosquitto"\n',
     )
     issue.add_argument("name", metavar="NAME", help="service:bridge, service:mqtt ...; or a device")
-    issue.add_argument("--out", type=Path, required=True, metavar="DIR", help="the folder for both")
+    issue.add_argument("--out", type=Path, required=True, metavar="DIR", help="folder for the key and certificate")
     _add_hosts(issue)
-    issue.add_argument("--reload", default="", metavar="COMMAND", help="run when the folder has changed (no shell)")
+    issue.add_argument("--reload", default="", metavar="COMMAND", help="run after each renewal or change (no shell)")
     issue.set_defaults(run=_issue)
     listing = commands.add_parser(
         "list",
-        help="who has a certificate, and until when",
-        description="Show the CAs, and who has a certificate that holds.",
+        help="list certificates and when they expire",
+        description="Show the CAs, and the devices and services that have a valid certificate.",
         epilog="examples:\n  edgewater ca list --dir /var/lib/edgewater-ca\n",
     )
     listing.add_argument("--json", action="store_true", help="as one JSON document, with times in Unix seconds")
     listing.set_defaults(run=_list)
     revoke = commands.add_parser(
         "revoke",
-        help="take back the certificates of a device or service, or its password",
-        description="Take back all certificates and open tokens of a name, or its password. Servers refuse it "
-        "from the next connection on, when they have read revoked.pem anew; an open connection stays until the server "
-        "ends it.",
+        help="revoke the certificates of a device or service, or its password",
+        description="Revoke all certificates and unused tokens of a name, or its password. Servers reject its "
+        "new connections once they have reloaded revoked.pem. An existing connection stays open until the server "
+        "closes it.",
         epilog="examples:\n  edgewater ca revoke pump-7\n",
     )
     revoke.add_argument("name", metavar="NAME", help="as `edgewater ca list` shows it")
     revoke.set_defaults(run=_revoke)
     rotate = commands.add_parser(
         "rotate",
-        help="replace the CA by a new one, in three steps",
-        description="Take the next step from one CA to another: 1. make the new one, both are trusted; 2. issue "
-        "from the new one; 3. drop the old one. A step that would cut somebody off is refused, and says whom.",
+        help="replace the CA with a new one, in three steps",
+        description="Run the next step of a CA rotation: 1. create the new CA and trust both; 2. issue from the "
+        "new CA; 3. drop the old CA. A step that would lock out a device or service fails, and names it.",
         epilog="examples:\n  edgewater ca rotate\n",
     )
-    rotate.add_argument("--force", action="store_true", help="also when somebody is cut off and needs a new token")
+    rotate.add_argument("--force", action="store_true", help="proceed even if a device or service must enroll again")
     rotate.set_defaults(run=_rotate)
     _add_directory(init, "--dir", new=True)
     for command in (serve, issue, listing, revoke, rotate):
@@ -113,8 +115,9 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `edgewater enroll`."""
     parser.description = (
         "Print a one-time token with which a device or service gets its certificate: `edgewater agent enroll TOKEN "
-        "--identity DIR` there. The token is a secret until it is used. Without a name: the command by which further "
-        "machines join `edgewater up --host 0.0.0.0`, each under its host's name or --device."
+        "--identity DIR` there. The token is a secret until it is used. Without a name, print the command with "
+        "which other machines join `edgewater up --host 0.0.0.0`. Their device name defaults to the hostname; "
+        "--device overrides it."
     )
     parser.epilog = (
         "examples:\n  edgewater enroll\n  edgewater enroll pump-7\n  edgewater enroll shelly-7 --password\n"
@@ -124,26 +127,26 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--password",
         action="store_true",
-        help="a user and a password instead, for a small device without certificates; anew, when it has one",
+        help="create or reset a user name and password instead, for a small device that cannot use certificates",
     )
     _add_directory(parser, "--ca")
     _add_hosts(parser)
     parser.add_argument(
-        "--life", metavar="TIME", help=f"good for so long (default: {LIFE_OF_TOKENS}; without a name: {LIFE_OF_LINES})"
+        "--life", metavar="TIME", help=f"token lifetime (default: {LIFE_OF_TOKENS}; without a name: {LIFE_OF_LINES})"
     )
     parser.add_argument(
-        "--url", default="", metavar="URL", help="where the device reaches `ca serve` (default: it says)"
+        "--url", default="", metavar="URL", help="URL of `ca serve` for the device (default: the one it reported)"
     )
     parser.set_defaults(run=_enroll)
 
 
 def _add_directory(parser: argparse.ArgumentParser, option: str, *, new: bool = False) -> None:
-    of_up = not new and OF_UP.exists() and not DIRECTORY_DEFAULT.exists()
+    use_stack_ca = not new and OF_UP.exists() and not DIRECTORY_DEFAULT.exists()
     parser.add_argument(
         option,
         dest="dir",
         type=Path,
-        default=OF_UP if of_up else DIRECTORY_DEFAULT,
+        default=OF_UP if use_stack_ca else DIRECTORY_DEFAULT,
         metavar="DIR",
         help=f"the CA's directory (default: {DIRECTORY_DEFAULT}{'' if new else f', else {OF_UP}'})",
     )
@@ -151,15 +154,15 @@ def _add_directory(parser: argparse.ArgumentParser, option: str, *, new: bool = 
 
 def _add_hosts(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--host", action="append", default=[], metavar="HOST", help="name or address of a server there; may be repeated"
+        "--host", action="append", default=[], metavar="HOST", help="host name or IP for the certificate; repeatable"
     )
 
 
-def _seconds(option: str, text: str, least: int, most: int) -> int:
-    found: int = convert(int, f"{option}_s", text, f"option --{option}")
-    if not least <= found <= most:
-        raise SettingsError(f"option --{option} is {text}; use {least}s to {most // 86_400}d")
-    return found
+def _seconds(option: str, text: str, minimum: int, maximum: int) -> int:
+    seconds: int = convert(int, f"{option}_s", text, f"option --{option}")
+    if not minimum <= seconds <= maximum:
+        raise SettingsError(f"option --{option} is {text}; use {minimum}s to {maximum // 86_400}d")
+    return seconds
 
 
 def _now_s() -> int:
@@ -205,7 +208,7 @@ def _enroll(arguments: argparse.Namespace) -> int:
     url = arguments.url or authority.store.setting("url")
     if not url:
         raise SettingsError(
-            f"nobody knows yet where devices reach the CA; start `edgewater ca serve --dir {arguments.dir}`, or "
+            f"the CA's URL is not known yet; start `edgewater ca serve --dir {arguments.dir}`, or "
             "give --url https://host:port"
         )
     host, _ = host_and_port(url)
@@ -213,13 +216,13 @@ def _enroll(arguments: argparse.Namespace) -> int:
     token = authority.token(arguments.name, arguments.host, url, life_s, now_s)
     print(token.text(), flush=True)
     print(
-        f"good once, until {moment(now_s + life_s)}; on the device: edgewater agent enroll TOKEN --identity DIR",
+        f"valid once, until {moment(now_s + life_s)}; on the device: edgewater agent enroll TOKEN --identity DIR",
         file=sys.stderr,
     )
     if host in _THIS_MACHINE:
         print(
-            f"it names {url}, which only this machine reaches; for others: edgewater ca serve --host 0.0.0.0 --url "
-            "https://NAME:PORT",
+            f"the token contains {url}, which only this machine can reach; for other machines: edgewater ca serve "
+            "--host 0.0.0.0 --url https://NAME:PORT",
             file=sys.stderr,
         )
     return 0
@@ -230,12 +233,12 @@ def _give_password(authority: Authority, name: str) -> int:
     from edgewater_server.mqtt_broker.sensor_acl import check_sensor
 
     if not name:
-        raise SettingsError("whose password? edgewater enroll NAME --password")
+        raise SettingsError("the name is missing: edgewater enroll NAME --password")
     print(enrol_sensor(authority, check_sensor(name), _now_s()), flush=True)
-    print(f"it is shown once; `edgewater ca revoke {name}` takes it away", file=sys.stderr)
+    print(f"the password is shown only once; `edgewater ca revoke {name}` revokes it", file=sys.stderr)
     if authority.store.setting("mapped") == 0:
         print(
-            "nothing becomes of its messages yet: start `edgewater up` with a settings file (--config) that has\n"
+            "its messages are not stored yet: start `edgewater up` with a settings file (--config) that has\n"
             "  [[mappings]]\n"
             '  name = "sensors"\n'
             '  preset = "number"  # or shelly, tasmota, esphome: `edgewater mapping presets` lists them',
@@ -268,11 +271,14 @@ def _revoke(arguments: argparse.Namespace) -> int:
 
     authority = Authority(arguments.dir)
     if remove_sensor(arguments.dir / PASSWORDS, arguments.name):
-        print(f"{arguments.name} has no password any more")
+        print(f"revoked the password of {arguments.name}")
         return 0
     count = authority.revoke(arguments.name, _now_s())
-    print(f"{arguments.name} has {count} certificates less; servers elsewhere learn it when they renew, within a day")
-    print("lines for further machines have ended with it: `edgewater enroll` prints a new one")
+    print(
+        f"revoked {count_of(count, 'certificate')} of {arguments.name}; servers on other machines learn of it when "
+        "they renew, within a day"
+    )
+    print("the join commands for other machines were revoked too: `edgewater enroll` prints a new one")
     return _refresh(authority)
 
 
@@ -286,7 +292,7 @@ def _rotate(arguments: argparse.Namespace) -> int:
 
 
 def _refresh(authority: object) -> int:
-    """Bring the folders of this machine what has changed; 1 when one of them could not be."""
+    """Update the identity folders on this machine. Return the exit code 1 if one of them could not be updated."""
     from edgewater_server.ca.authority import Authority
     from edgewater_server.ca.local_certificates import Folders
 

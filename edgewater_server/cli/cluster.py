@@ -1,6 +1,6 @@
-"""`edgewater cluster status`: how the log's cluster is, and who serves which shards and partitions.
+"""The command `edgewater cluster status`, which shows Kafka's health and the shard and partition assignments.
 
-Exit status 0 when all is well, 1 when something is wrong or nobody answers within _TIMEOUT_S.
+The exit status is 0 if the cluster is healthy, and 1 if it has a problem or does not respond within _TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -37,36 +37,36 @@ examples:
 
 
 def add_cluster_commands(parser: argparse.ArgumentParser) -> None:
-    """`edgewater cluster ...`."""
+    """Add the subcommands of `edgewater cluster`."""
     commands = parser.add_subparsers(dest="cluster_command", metavar="COMMAND", required=True)
     status = commands.add_parser(
         "status",
-        help="quorum, replicas, and who serves which shards and partitions",
-        description="Shows the log's cluster: the quorum's leader, epoch and voters, each topic's leaders and in-sync "
-        "replicas, which bridge serves how many shards, and which worker has which partitions. Exit status: 0 when "
-        "all is well, 1 when something is wrong.",
+        help="show the quorum, replicas, and shard and partition assignments",
+        description="Shows the Kafka cluster: the quorum's leader, epoch and voters, each topic's leaders and in-sync "
+        "replicas, which bridge serves how many shards, and which worker has which partitions. Exit status: 0 if "
+        "the cluster is healthy, 1 if it has a problem.",
         epilog=_EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add_log_options(status, "directory of `edgewater kafka up` or `edgewater up`")
-    status.add_argument("--verbose", action="store_true", help="each partition, and which shards each bridge serves")
-    status.add_argument("--json", action="store_true", help="print all of it as one JSON document")
+    status.add_argument("--verbose", action="store_true", help="list every partition, and the shards of each bridge")
+    status.add_argument("--json", action="store_true", help="print the status as one JSON document")
     status.set_defaults(run=_run)
 
 
 def look(bootstrap_servers: str, identity: str = "") -> dict[str, Any]:
-    """The document of `cluster_status.document`. StopError when nobody answers."""
+    """Return the cluster's status document (see `status/cluster.py`). Raise StopError if no node responds in time."""
     deadline_s = time.monotonic() + _TIMEOUT_S
     while True:
         try:
             return _look(bootstrap_servers, identity)
         except RetryError as error:
-            # kafka-python asks any node that it knows, also one that has just gone.
+            # kafka-python picks any node that it knows, including one that has just stopped.
             if time.monotonic() > deadline_s:
-                what = str(error).partition("; the log at bootstrap_servers")[0]
+                reason = str(error).partition("; the log at bootstrap_servers")[0]
                 raise StopError(
-                    f"the log at {bootstrap_servers} does not answer: {what}; start enough of its nodes, or give "
-                    "--bootstrap-servers or --dir of another"
+                    f"the log at {bootstrap_servers} does not answer: {reason}; start enough of its nodes, or give "
+                    "--bootstrap-servers or --dir of another cluster"
                 ) from None
             time.sleep(_AGAIN_S)
 
@@ -94,7 +94,7 @@ def _readable(state: PartitionState) -> bool:
 
 
 def _table(bootstrap_servers: str, identity: str) -> Table | None:
-    """The current shard table."""
+    """Return the current shard table, or None if none has been written."""
     from stream_jobs.kafka_client import LogClient
 
     log = LogClient(bootstrap_servers, client_id="edgewater-status", timeout_s=_TIMEOUT_S, identity=identity)
@@ -103,19 +103,19 @@ def _table(bootstrap_servers: str, identity: str) -> Table | None:
     return None if tables is None else tables[1]
 
 
-def output(found: dict[str, Any], *, verbose: bool = False) -> None:
-    """Print a document of `look` for people."""
+def output(document: dict[str, Any], *, verbose: bool = False) -> None:
+    """Print a cluster status document as text."""
     from edgewater_server.status.cluster_text import lines
 
     colour = sys.stdout.isatty() and "NO_COLOR" not in os.environ and os.environ.get("TERM") != "dumb"
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
-    print("\n".join(lines(found, verbose=verbose, colour=colour, width=width, now_s=time.time())))
+    print("\n".join(lines(document, verbose=verbose, colour=colour, width=width, now_s=time.time())))
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    found = look(servers_of(arguments.bootstrap_servers, arguments.dir), arguments.identity)
+    document = look(servers_of(arguments.bootstrap_servers, arguments.dir), arguments.identity)
     if arguments.json:
-        print(json.dumps(found, indent=2))
+        print(json.dumps(document, indent=2))
     else:
-        output(found, verbose=arguments.verbose)
-    return 1 if found["problems"] else 0
+        output(document, verbose=arguments.verbose)
+    return 1 if document["problems"] else 0

@@ -1,7 +1,4 @@
-"""`edgewater console`: the console of a folder, alone; `edgewater up` has it as one of its parts. And who may sign in.
-
-**Bounds**: see edgewater_server/console/service.py and users.py.
-"""
+"""The command `edgewater console`, which serves the web console without a running stack and manages its users."""
 
 from __future__ import annotations
 
@@ -13,16 +10,19 @@ from pathlib import Path
 from edgewater.errors import SettingsError, StopError
 from edgewater.system.durable_folders import make_folder
 from edgewater.system.listen_addresses import is_loopback
-from edgewater_server.console.users import ROLES, remove_user, set_password
+from edgewater_server.console.users import remove_user, set_password
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
 __all__ = ["add_console_command"]
 
+_STORED_ROLES = {"viewer": "look", "editor": "change"}
+"""The roles on the command line, and their names in the users file. `--role` also accepts the stored names."""
+_ROLE_NAMES = {stored: name for name, stored in _STORED_ROLES.items()}
 _EXAMPLES = """\
 examples:
   edgewater console
   edgewater console --dir site-7 --port 0
-  edgewater console password anna --role look
+  edgewater console password anna --role viewer
   edgewater console password anna < password.txt
   edgewater console revoke anna
 """
@@ -31,9 +31,9 @@ examples:
 def add_console_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater console` to its parser."""
     parser.description = (
-        "Serves the web console of a stack's directory until Ctrl-C: how it is, its devices, charts, and SQL. "
-        "`edgewater up` does so by itself; this is for a directory whose stack does not run. `password NAME` lets "
-        "somebody sign in, `revoke NAME` does so no more. Needs: pip install 'edgewater[console]'."
+        "Serves the web console of a stack's directory until Ctrl-C: status, devices, charts and SQL. "
+        "`edgewater up` includes the console, so use this when the stack is not running. `password NAME` adds a user "
+        "or changes a password, and `revoke NAME` removes a user. Needs: pip install 'edgewater[console]'."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
@@ -42,15 +42,16 @@ def add_console_command(parser: argparse.ArgumentParser) -> None:
         nargs="?",
         choices=("password", "revoke"),
         metavar="password|revoke",
-        help="give NAME a password, asked for or read from standard input; or take it away. Either signs NAME out",
+        help="set NAME's password (from a prompt or standard input), or remove NAME; both sign NAME out",
     )
-    parser.add_argument("name", nargs="?", default="", metavar="NAME", help="who signs in")
+    parser.add_argument("name", nargs="?", default="", metavar="NAME", help="the user name")
     parser.add_argument(
         "--role",
-        choices=ROLES,
+        type=lambda role: _ROLE_NAMES.get(role, role),
+        choices=tuple(_STORED_ROLES),
         default="",
         metavar="ROLE",
-        help="with password: look (and ask), or change (default: as before; change for a new name)",
+        help="with password: viewer (read and query) or editor (default: unchanged; editor for a new user)",
     )
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
@@ -59,7 +60,7 @@ def add_console_command(parser: argparse.ArgumentParser) -> None:
         "--host",
         default="127.0.0.1",
         metavar="ADDRESS",
-        help="address to listen at, for other machines once somebody has a password (default: %(default)s)",
+        help="address to listen on; other machines can connect only once a user exists (default: %(default)s)",
     )
     parser.add_argument(
         "--port", type=int, choices=range(65536), default=8088, metavar="PORT", help="0: any (default: %(default)s)"
@@ -72,7 +73,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.what:
         return _change(arguments)
     if not arguments.dir.is_dir():
-        raise StopError(f"the directory {arguments.dir} does not exist; --dir names another")
+        raise StopError(f"the directory {arguments.dir} does not exist; choose another with --dir")
     missing = [name for name in ("starlette", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:
         raise StopError(f"the console needs {', '.join(missing)}, not installed: pip install 'edgewater[console]'")
@@ -80,34 +81,34 @@ def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.console.service import run
 
     def ready(url: str) -> None:
-        only = "" if is_loopback(arguments.host) or url.startswith("https") else f"{how_to_open(arguments.dir)}; "
-        print(f"console {url}   ({only}Ctrl-C ends)", flush=True)
+        hint = "" if is_loopback(arguments.host) or url.startswith("https") else f"{how_to_open(arguments.dir)}; "
+        print(f"console {url}   ({hint}Ctrl-C ends)", flush=True)
 
     return run(arguments.dir, arguments.host, arguments.port, arguments.run_dir, ready)
 
 
 def _change(arguments: argparse.Namespace) -> int:
-    """Who may sign in."""
+    """Run `console password` or `console revoke`."""
     name = arguments.name
     if not name:
-        raise SettingsError(f"whose password? edgewater console {arguments.what} NAME")
+        raise SettingsError(f"the user name is missing: edgewater console {arguments.what} NAME")
     if arguments.what == "revoke":
         remove_user(arguments.dir, name)
-        print(f"{name} has no password any more")
+        print(f"removed the user {name}")
         return 0
     make_folder(arguments.dir)
-    user = set_password(arguments.dir, name, _password(name), arguments.role)
-    print(f"{name} may {'look' if user.role == 'look' else 'look and change'}, and signs in with the new password")
+    user = set_password(arguments.dir, name, _password(name), _STORED_ROLES.get(arguments.role, ""))
+    print(f"{name} has the role {_ROLE_NAMES[user.role]}, and can sign in with the new password")
     return 0
 
 
 def _password(name: str) -> str:
-    """Asked for twice, or the first line of what a script gives."""
+    """Prompt for the password twice. If standard input is not a terminal, read its first line instead."""
     if not sys.stdin.isatty():
         return sys.stdin.readline().rstrip("\r\n")
     from getpass import getpass
 
-    password = getpass(f"new password of {name}: ")
-    if getpass("once more: ") != password:
-        raise SettingsError("these were two different passwords; nothing has changed")
+    password = getpass(f"new password for {name}: ")
+    if getpass("repeat the password: ") != password:
+        raise SettingsError("the passwords do not match; nothing was changed")
     return password

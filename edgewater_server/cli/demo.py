@@ -1,4 +1,4 @@
-"""`edgewater demo`: the options; the work is in edgewater_server/demo/run.py."""
+"""The arguments of `edgewater demo`. The demo itself is in `edgewater_server/demo/run.py`."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ def _seconds(text: str) -> float:
     except ValueError:
         seconds = 0.0
     if not 5 <= seconds <= 3600:
-        raise argparse.ArgumentTypeError(f"{text!r} is no time; use 5 to 3600 seconds")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid duration; use 5 to 3600 seconds")
     return seconds
 
 
 def add_demo_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater demo` to its parser."""
     parser.description = (
-        "Starts the whole embedded stack and an agent on this machine, shows readings on their way for a while, "
+        "Starts the whole embedded stack and an agent on this machine, shows the flow of readings for a while, "
         "then proves that each accepted row is in the lake exactly once. Needs: pip install 'edgewater[all]'."
     )
     parser.epilog = (
@@ -33,7 +33,7 @@ def add_demo_command(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--seconds", type=_seconds, default=30.0, help="how long to measure (default: 30)")
     parser.add_argument("--dir", type=Path, default=None, help="data directory (default: a new temporary one)")
-    parser.add_argument("--keep-running", action="store_true", help="go on until Ctrl-C instead of --seconds")
+    parser.add_argument("--keep-running", action="store_true", help="run until Ctrl-C instead of --seconds")
     parser.set_defaults(run=_run)
 
 
@@ -44,8 +44,8 @@ def _terminate(_signal: int, _frame: types.FrameType | None) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.demo.run import Demo
 
-    # SIGTERM ends the demo the way Ctrl-C does: in order, with nothing left behind. A shell starts background jobs with
-    # SIGINT ignored, which children would inherit.
+    # SIGTERM stops the demo gracefully, as Ctrl-C does. SIGINT is reset because a shell starts background jobs with it
+    # ignored, and child processes would inherit that.
     signal.signal(signal.SIGTERM, _terminate)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     return Demo(arguments.dir, None if arguments.keep_running else arguments.seconds).run()

@@ -1,7 +1,9 @@
-"""`edgewater devices`: who sent what, and when; silent devices first, then those with a problem.
+"""The command `edgewater devices`, which lists silent devices first, then those with a problem, then the others.
 
-What bridges and mappings hear now, and what the tables have. **Bounds**: DEVICES_SHOWN devices in a terminal, `--json`
-gives all; the tables' newest rows as `lake/devices/last_seen.py` says.
+It combines the live status from bridges and mappings with the rows in the lake.
+
+Limits: the table has DEVICES_SHOWN devices, and `--json` prints all. `lake/devices/last_seen.py` limits how many rows
+of the lake are read.
 """
 
 from __future__ import annotations
@@ -29,15 +31,15 @@ examples:
 def add_devices_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater devices` to its parser."""
     parser.description = (
-        "Lists every device, those behind mappings and imported files too: when it was last seen, its rows, what it "
-        "measures, and what troubles it. Silent ones come first: they have missed four of their usual intervals."
+        "Lists every device, including those from mappings and imported files, with its last-seen time, row count, "
+        "readings and problems. Silent devices, which have missed four of their usual intervals, come first."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
     )
-    parser.add_argument("--json", action="store_true", help="for programs: one JSON object a line")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per line")
     parser.set_defaults(run=_run)
     commands = parser.add_subparsers(dest="devices_command", metavar="COMMAND")
     add_register_commands(commands)
@@ -68,20 +70,24 @@ def _print(devices: list[dict[str, Any]], now_s: float) -> None:
     from lake.cli.shared_options import ellipsis, terminal_width
 
     if not devices:
-        print(
-            "no device has sent anything yet; `edgewater up FILE.py` measures here, `edgewater import` brings files in"
-        )
+        print("no device has sent anything yet; `edgewater up FILE.py` runs a function, `edgewater import` loads files")
         return
     rows = [["DEVICE", "SEEN", "ROWS", "READINGS", "TROUBLE"]]
-    for one in devices[:DEVICES_SHOWN]:
-        seen = "not known" if one["seen_at"] is None else f"{age(now_s - one['seen_at'])} ago"
+    for device in devices[:DEVICES_SHOWN]:
+        seen = "not known" if device["seen_at"] is None else f"{age(now_s - device['seen_at'])} ago"
         rows.append(
-            [escaped(one["device"]), seen, f"{one['rows']:,}", _names(one["readings"]), escaped(one["trouble"])]
+            [
+                escaped(device["device"]),
+                seen,
+                f"{device['rows']:,}",
+                _names(device["readings"]),
+                escaped(device["trouble"]),
+            ]
         )
     if not any(row[-1] for row in rows[1:]):
         rows = [row[:-1] for row in rows]
     for key in ("site", "name"):
-        cells = [escaped(one.get("register", {}).get(key, "")) for one in devices[:DEVICES_SHOWN]]
+        cells = [escaped(device.get("register", {}).get(key, "")) for device in devices[:DEVICES_SHOWN]]
         if any(cells):
             rows = [[row[0], cell, *row[1:]] for row, cell in zip(rows, [key.upper(), *cells], strict=True)]
     whole = [head in ("DEVICE", "SEEN", "ROWS") for head in rows[0]]
@@ -95,5 +101,5 @@ def _names(readings: list[str]) -> str:
     from edgewater.text.tables import escaped
 
     more = len(readings) - _NAMES_SHOWN
-    shown = readings if more <= 1 else readings[:_NAMES_SHOWN]
-    return escaped(", ".join(shown)) + (f" and {more} more" if more > 1 else "")
+    names = readings if more <= 1 else readings[:_NAMES_SHOWN]
+    return escaped(", ".join(names)) + (f" and {more} more" if more > 1 else "")

@@ -1,7 +1,7 @@
-"""`edgewater doctor`: whether the parts work, and with `--security` a grade for each of the OWASP IoT top ten.
+"""The command `edgewater doctor`, which checks the services, or with `--security` grades the OWASP IoT Top 10.
 
-It connects to servers as an anonymous client, and changes nothing. Exit status 0 when all is well (`--security`:
-nothing failed), else 1.
+It connects to servers as an anonymous client, and changes nothing. The exit status is 0 if the services are healthy
+(with `--security`: if no check failed), otherwise 1.
 """
 
 from __future__ import annotations
@@ -29,24 +29,24 @@ examples:
 def add_doctor_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater doctor` to its parser."""
     parser.description = (
-        "Says whether the parts in a directory work. With --security it looks at what really runs and lies here - "
-        "listeners, TLS, rights, keys - and grades it against the OWASP IoT top ten, each line with its evidence and "
-        "what fixes it. Exit status: 0 when all is well, or nothing failed; else 1."
+        "Checks whether the services in a directory are healthy. With --security it inspects the actual listeners, "
+        "TLS settings, permissions and keys, and grades them against the OWASP IoT Top 10, with evidence and a fix for "
+        "each finding. Exit status: 0 if the services are healthy (--security: if no check failed), otherwise 1."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
-    parser.add_argument("--security", action="store_true", help="grade how the deployment is protected")
+    parser.add_argument("--security", action="store_true", help="grade the security of the deployment")
     parser.add_argument(
         "--dir",
         type=Path,
         default=DIRECTORY_DEFAULT,
         help="the stack's directory, or one with status files like /run/edgewater (default: %(default)s)",
     )
-    parser.add_argument("--mqtt", action="append", default=[], metavar="URL", help="with --security: a further broker")
+    parser.add_argument("--mqtt", action="append", default=[], metavar="URL", help="with --security: an extra broker")
     parser.add_argument(
-        "--identity", action="append", type=Path, default=[], metavar="DIR", help="with --security: a further identity"
+        "--identity", action="append", type=Path, default=[], metavar="DIR", help="with --security: an extra identity"
     )
-    parser.add_argument("--json", action="store_true", help="print all of it as one JSON document")
+    parser.add_argument("--json", action="store_true", help="print the result as one JSON document")
     parser.set_defaults(run=_run)
 
 
@@ -55,7 +55,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _health(arguments: argparse.Namespace) -> int:
-    """Short: details are the business of `status` and `agent doctor`."""
+    """Print a short summary. `status` and `agent doctor` have the details."""
     from edgewater_server.status.reader import look
     from edgewater_server.status.report import observe
 
@@ -67,10 +67,10 @@ def _health(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print(json.dumps({"ok": not problems, "problems": problems, "warnings": warnings}, indent=2))
         return 1 if problems else 0
-    print("\n".join(problems) if problems else f"all parts in {arguments.dir} work")
+    print("\n".join(problems) if problems else f"all services in {arguments.dir} are healthy")
     for warning in warnings:
         print(f"warning: {escaped(warning['text'])}")
-    print("more: edgewater status (parts), edgewater agent doctor (this device), edgewater doctor --security")
+    print("more: edgewater status (services), edgewater agent doctor (this device), edgewater doctor --security")
     return 1 if problems else 0
 
 
@@ -83,24 +83,29 @@ def _security(arguments: argparse.Namespace) -> int:
     files, alive = read_parts(arguments.dir)
     if not any(alive.values()) and not arguments.mqtt and not arguments.identity:
         raise StopError(
-            f"nothing runs in {arguments.dir}; give another --dir, or name what to look at with --mqtt or --identity"
+            f"nothing runs in {arguments.dir}; give another --dir, or specify what to check with --mqtt or --identity"
         )
     findings = grade(gather(arguments.dir, files, alive, arguments.mqtt, arguments.identity))
     overall = worst(findings)
-    grades = {name: worst(one for one in findings if one.check == name) for name in CATEGORIES}
+    grades = {name: worst(finding for finding in findings if finding.check == name) for name in CATEGORIES}
     if arguments.json:
         numbers = {name: number for number, name in enumerate(CATEGORIES, 1)}
         document = [
-            {"category": numbers[one.check], "grade": one.status, "evidence": one.evidence, "mend": one.fix}
-            for one in findings
+            {
+                "category": numbers[finding.check],
+                "grade": finding.status,
+                "evidence": finding.evidence,
+                "mend": finding.fix,
+            }
+            for finding in findings
         ]
         print(json.dumps({"grade": overall, "categories": grades, "findings": document}, indent=2))
         return 1 if overall == FAILED else 0
     texts = shown(findings, with_checks=False)
     for number, name in enumerate(CATEGORIES, 1):
         print(f"{number:>2}  {name:<36} {grades[name]}")
-        own = [text for one, text in zip(findings, texts, strict=True) if one.check == name]
-        print(indent("\n".join(own), " " * 6))
-    counts = [(sum(one.status == kind for one in findings), kind) for kind in (FAILED, WEAK, OK, UNCHECKED)]
+        category_texts = [text for finding, text in zip(findings, texts, strict=True) if finding.check == name]
+        print(indent("\n".join(category_texts), " " * 6))
+    counts = [(sum(finding.status == kind for finding in findings), kind) for kind in (FAILED, WEAK, OK, UNCHECKED)]
     print(", ".join(f"{count} {kind}" for count, kind in counts))
     return 1 if overall == FAILED else 0

@@ -1,4 +1,4 @@
-"""`edgewater gateway`, and the commands that ask one: `trace`, `devices support`, and `logs` of a device."""
+"""The command `edgewater gateway`, and its clients: `trace`, `devices support`, and `logs` for a device."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def add_gateway_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater gateway` to its parser."""
     _describe(
         parser,
-        "Takes HTTP requests to /f/NAME/, /d/DEVICE/f/NAME/ and /site/SITE/f/NAME/ to a device that serves the "
-        "function NAME, until Ctrl-C. `edgewater up` does so by itself. Needs: pip install 'edgewater[console]'.",
+        "Forwards HTTP requests for /f/NAME/, /d/DEVICE/f/NAME/ and /site/SITE/f/NAME/ to a device that serves the "
+        "function NAME, until Ctrl-C. `edgewater up` includes a gateway. Needs: pip install 'edgewater[console]'.",
         "gateway",
         "gateway --host 0.0.0.0 --identity gateway --config edgewater.toml",
     )
@@ -54,16 +54,16 @@ def _serve(arguments: argparse.Namespace) -> int:
 
 
 def add_gateway_options(parser: argparse.ArgumentParser) -> None:
-    """Those that `asked` reads."""
+    """Add the options that `fetch_from_gateway` needs."""
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
     )
-    parser.add_argument("--gateway", default="", metavar="URL", help="the gateway to ask (default: the stack's)")
-    parser.add_argument("--identity", type=Path, metavar="DIR", help="your certificate, where the gateway wants one")
+    parser.add_argument("--gateway", default="", metavar="URL", help="the gateway to use (default: the stack's)")
+    parser.add_argument("--identity", type=Path, metavar="DIR", help="your client certificate, if one is required")
 
 
 def asked(arguments: argparse.Namespace, path: str) -> Any:
-    """The JSON at `path` of the gateway; StopError says why there is none."""
+    """Return the gateway's JSON response for `path`. Raise StopError with the reason if the request fails."""
     import http.client
 
     from edgewater.tls.identity import client_context
@@ -73,27 +73,27 @@ def asked(arguments: argparse.Namespace, path: str) -> Any:
     url = arguments.gateway or (alive.get("gateway") and files["gateway"]["url"])
     if not url:
         raise StopError(f"no gateway runs in {arguments.dir}; start `edgewater up`, or name one with --gateway")
-    scheme, _, place = url.rstrip("/").rpartition("://")
+    scheme, _, address = url.rstrip("/").rpartition("://")
     if scheme == "https" and not arguments.identity:
-        raise StopError(f"the gateway {redacted(url)} wants a certificate; name its folder with --identity")
+        raise StopError(f"the gateway {redacted(url)} requires a client certificate; name its folder with --identity")
     try:
         connection = (
-            http.client.HTTPSConnection(place, timeout=_TIMEOUT_S, context=client_context(arguments.identity))
+            http.client.HTTPSConnection(address, timeout=_TIMEOUT_S, context=client_context(arguments.identity))
             if scheme == "https"
-            else http.client.HTTPConnection(place, timeout=_TIMEOUT_S)
+            else http.client.HTTPConnection(address, timeout=_TIMEOUT_S)
         )
         connection.request("GET", path, headers={"Connection": "close"})
-        with connection.getresponse() as answer:
-            found = json.load(answer)
-        if answer.status != 200:
-            raise StopError(escaped(found["error"]))
+        with connection.getresponse() as response:
+            document = json.load(response)
+        if response.status != 200:
+            raise StopError(escaped(document["error"]))
     except (OSError, ValueError, KeyError, http.client.HTTPException) as error:
-        raise StopError(f"the gateway {redacted(url)} cannot be asked: {error}") from None
-    return found
+        raise StopError(f"the request to the gateway {redacted(url)} failed: {error}") from None
+    return document
 
 
 def moment(at_s: float) -> str:
-    """By this machine's clock."""
+    """Format a Unix time in this machine's time zone."""
     return f"{datetime.fromtimestamp(at_s, UTC).astimezone():%Y-%m-%d %H:%M:%S}"
 
 
@@ -105,17 +105,17 @@ def add_support_command(commands: Any) -> None:
         "Fetches versions, settings, state and the last lines of the log from a device, without secrets.",
         "devices support boiler-7",
     )
-    parser.add_argument("device", help="as it calls itself")
-    parser.add_argument("--out", type=Path, metavar="FILE.json", help="where to (default: DEVICE-support.json)")
+    parser.add_argument("device", help="the device's id")
+    parser.add_argument("--out", type=Path, metavar="FILE.json", help="output file (default: DEVICE-support.json)")
     add_gateway_options(parser)
     parser.set_defaults(run=_support)
 
 
 def _support(arguments: argparse.Namespace) -> int:
-    found = asked(arguments, f"/d/{check_device(arguments.device)}/f/@support")
+    report = asked(arguments, f"/d/{check_device(arguments.device)}/f/@support")
     path = arguments.out or Path(f"{arguments.device}-support.json")
-    path.write_text(json.dumps(found, indent=2) + "\n", "utf-8")
-    print(f"wrote {path}; it has what functions said of their errors, so read it before you pass it on")
+    path.write_text(json.dumps(report, indent=2) + "\n", "utf-8")
+    print(f"wrote {path}; it contains the error messages of functions, so review it before you share it")
     return 0
 
 
@@ -123,26 +123,26 @@ def add_trace_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater trace` to its parser."""
     _describe(
         parser,
-        "Shows the way of a call: the devices that were tried, and the rows that came of it.",
+        "Traces a call: the devices that were tried, and the rows that it produced.",
         "trace 4bf92f3577b34da6a3ce929d0e0e4736",
     )
-    parser.add_argument("id", metavar="ID", help="an answer's header Edgewater-Id, or a row's column trace")
+    parser.add_argument("id", metavar="ID", help="a response's Edgewater-Id header, or a row's trace column")
     add_gateway_options(parser)
     parser.set_defaults(run=_trace)
 
 
 def _trace(arguments: argparse.Namespace) -> int:
-    found = re.fullmatch(r"(?:00-)?([0-9a-f]{32})(?:-.*)?", arguments.id.strip().lower())
-    if found is None:
-        raise SettingsError(f"{quoted(arguments.id)} is no trace id; that has 32 hexadecimal digits")
+    match = re.fullmatch(r"(?:00-)?([0-9a-f]{32})(?:-.*)?", arguments.id.strip().lower())
+    if match is None:
+        raise SettingsError(f"{quoted(arguments.id)} is not a trace id; use 32 hexadecimal digits")
     lines = []
     for source in (_calls, _rows):
         try:
-            lines += source(arguments, found[1])
+            lines += source(arguments, match[1])
         except StopError as error:
             print(f"({error})", file=sys.stderr)
     if not lines:
-        raise StopError(f"neither a recent call nor a row has the trace {found[1]}")
+        raise StopError(f"neither a recent call nor a row has the trace {match[1]}")
     print("\n".join(map(escaped, lines)))
     return 0
 
@@ -151,7 +151,7 @@ def _calls(arguments: argparse.Namespace, trace: str) -> list[str]:
     lines = []
     for call in asked(arguments, f"/calls/{trace}"):
         lines.append(f"call    {moment(call['at'])}  " + "{request}: {outcome} {status}, {ms} ms".format_map(call))
-        lines += [f"device  {device}: {end}, {ms} ms" for device, end, ms in call["route"]]
+        lines += [f"device  {device}: {outcome}, {ms} ms" for device, outcome, ms in call["route"]]
     return lines
 
 

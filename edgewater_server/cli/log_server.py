@@ -1,4 +1,4 @@
-"""The command line of the embedded log; imports the log itself only when it runs."""
+"""The command `edgewater log run`. The embedded log server is imported only when the command runs."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["add_log_commands", "add_run_options"]
 
 
 def add_run_options(parser: argparse.ArgumentParser) -> None:
-    """Options of all settings, `--config`, and what to run."""
+    """Add `--config` and an option for each setting, and set the command's handler."""
     parser.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [log]")
     add_options(parser, LogSettings)
     parser.set_defaults(run=_run)
@@ -23,26 +23,26 @@ def add_run_options(parser: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.log_server import server
 
-    # Where `edgewater` has not done so, as for python -m edgewater_server.log_server.
+    # Logging is not set up yet when this runs as `python -m edgewater_server.log_server`.
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s: %(message)s")
     settings = load(LogSettings, "log", file=arguments.config, flags=flags_from(arguments, LogSettings))
     try:
         return server.run(settings)
     except OSError as error:
-        # What was written to an open file says no path: it is one of the log's.
+        # Errors on an open file carry no path. That file can only be in the log's directory.
         if error.filename is None:
             error.filename = settings.dir
         raise
 
 
 def add_log_commands(parser: argparse.ArgumentParser) -> None:
-    """`edgewater log ...`."""
+    """Add the subcommands of `edgewater log`."""
     commands = parser.add_subparsers(dest="log_command", metavar="COMMAND", required=True)
     run = commands.add_parser(
         "run",
         help="run the embedded log: one node that speaks the Kafka protocol",
-        description="Run the embedded log in the foreground until SIGTERM or Ctrl-C: one node, to which every client "
-        "of Apache Kafka can speak.",
+        description="Run the embedded log in the foreground until SIGTERM or Ctrl-C: a single node that any Apache "
+        "Kafka client can use.",
         epilog="examples:\n  edgewater log run --dir log-data\n  edgewater log run --dir log-data --port 9093 "
         "--bytes-max 20GiB\n",
     )

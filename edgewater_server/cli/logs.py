@@ -1,6 +1,6 @@
-"""`edgewater logs`: what the parts of a stack log, together and in the order of time.
+"""The command `edgewater logs`, which merges the logs of a stack's services in time order, or shows a device's log.
 
-**Bounds**: LINES_SHOWN lines without `--since`; memory is that of a line for each part.
+Limits: LINES_SHOWN lines are printed without `--since`. Memory holds one line per service.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ examples:
 def add_logs_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater logs` to its parser."""
     parser.description = (
-        f"Shows the logs of the stack's parts in the order of time, each line with its part: the last {LINES_SHOWN} "
-        "lines, or all since a time. Times are this machine's."
+        f"Shows the logs of the stack's services, merged in time order: the last {LINES_SHOWN} lines, or all lines "
+        "since a given time. Times are in this machine's time zone."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
     parser.add_argument(
-        "parts", nargs="*", metavar="PART", help="only these, as `edgewater status` names them; or one device"
+        "parts", nargs="*", metavar="SERVICE", help="only these services, as named by `edgewater status`; or one device"
     )
     add_gateway_options(parser)
-    parser.add_argument("-f", "--follow", action="store_true", help="go on with what comes, until Ctrl-C")
-    parser.add_argument("--since", metavar="TIME", help="all from then on: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
+    parser.add_argument("-f", "--follow", action="store_true", help="keep printing new lines until Ctrl-C")
+    parser.add_argument("--since", metavar="TIME", help="start time: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
     parser.set_defaults(run=_run)
 
 
@@ -53,30 +53,32 @@ def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.service_logs import Follower, last, parts_of, since
 
     run_dir = arguments.dir / "run"
-    known = parts_of(run_dir)
-    why = ""
-    if len(arguments.parts) == 1 and arguments.parts[0] not in known:
+    available = parts_of(run_dir)
+    device_error = ""
+    if len(arguments.parts) == 1 and arguments.parts[0] not in available:
         try:
             return _of_device(arguments, check_device(arguments.parts[0]))
         except StopError as error:
             if arguments.gateway:
                 raise
-            why = f"; nor of such a device: {error}"
-    if not known:
+            device_error = f"; trying it as a device failed too: {error}"
+    if not available:
         raise StopError(f"there are no logs in {run_dir}; start a stack: edgewater up --dir {arguments.dir}")
-    for part in arguments.parts:
-        if part not in known:
-            raise StopError(f"there is no log of a part {quoted(part)}; there are {', '.join(known)}{why}")
-    parts = arguments.parts or known
-    width = max(map(len, parts))
+    for service in arguments.parts:
+        if service not in available:
+            raise StopError(
+                f"there is no log of a service {quoted(service)}; there are {', '.join(available)}{device_error}"
+            )
+    services = arguments.parts or available
+    width = max(map(len, services))
     follower = Follower(run_dir, arguments.parts)
     if arguments.since is None:
-        _print(last(run_dir, parts, LINES_SHOWN), width)
+        _print(last(run_dir, services, LINES_SHOWN), width)
     else:
         from lake.cli.since_option import parsed_since
 
         start = parsed_since(arguments.since, datetime.now(UTC)).astimezone()
-        _print(since(run_dir, parts, f"{start:%Y-%m-%d %H:%M:%S}"), width)
+        _print(since(run_dir, services, f"{start:%Y-%m-%d %H:%M:%S}"), width)
     while arguments.follow:
         _print(follower.new(), width)
         time.sleep(_PAUSE_S)
@@ -84,37 +86,39 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _of_device(arguments: argparse.Namespace, device: str) -> int:
-    """Through the gateway; who follows waits for a device that goes away."""
+    """Print a device's log through the gateway. With `--follow`, keep polling while the device is offline."""
     from edgewater.text.escaping import escaped
     from lake.cli.since_option import parsed_since
 
     since_s = parsed_since(arguments.since, datetime.now(UTC)).timestamp() if arguments.since else 0.0
-    path, last, away = f"/d/{device}/f/@logs?", "", False
+    path = f"/d/{device}/f/@logs?"
+    last_id = ""
+    is_offline = False
     lines = asked(arguments, path)["log"]
     while True:
         for line in lines:
-            last = line["id"]
+            last_id = line["id"]
             if line["at"] >= since_s:
                 print(f"{moment(line['at'])}  {device}  {escaped(line['text'])}", flush=True)
         if not arguments.follow:
             return 0
         time.sleep(1)
         try:
-            lines, away = asked(arguments, path + last)["log"], False
+            lines, is_offline = asked(arguments, path + last_id)["log"], False
         except StopError as error:
-            if not away:
+            if not is_offline:
                 print(f"({error})", file=sys.stderr)
-            lines, away = [], True
+            lines, is_offline = [], True
 
 
 def _print(lines: Iterable[Line], width: int) -> None:
-    """The time without its milliseconds, the part, the rest."""
+    """Print each line as its time (without milliseconds), its service and its message."""
     from edgewater.text.escaping import escaped
 
-    found = False
+    has_printed = False
     for line in lines:
-        found = True
+        has_printed = True
         text = line.text[24:] if line.begins else f"  {line.text}"
         print(f"{line.time[:19]:<19}  {line.part:<{width}}  {escaped(text)}")
-    if found:
+    if has_printed:
         print(end="", flush=True)

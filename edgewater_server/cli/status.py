@@ -1,6 +1,6 @@
-"""`edgewater status`: how a running stack is, from another terminal.
+"""The command `edgewater status`, which shows the status of a running stack.
 
-Exit status 0 when all is well; 1 when nothing runs there, or a part is down, stale or does not work.
+The exit status is 0 if the stack is healthy. It is 1 if nothing is running, or a service is down, stale or stuck.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ examples:
 def add_status_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater status` to its parser."""
     parser.description = (
-        "Shows how the stack of `edgewater up` is: its processes, rates, lag, the last transaction, alarms, and each "
-        "device's last message and backlog. Exit status: 0 when all is well; 1 when nothing runs, or a part is down."
+        "Shows the status of `edgewater up`: its processes, rates, lag, last transaction and alarms, and each device's "
+        "last message and backlog. Exit status: 0 if the stack is healthy; 1 if nothing runs or a service is down."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
     )
-    parser.add_argument("--json", action="store_true", help="print all of it as one JSON document")
-    parser.add_argument("--watch", action="store_true", help="go on until Ctrl-C, every 2 s")
+    parser.add_argument("--json", action="store_true", help="print the status as one JSON document")
+    parser.add_argument("--watch", action="store_true", help="refresh every 2 s until Ctrl-C")
     parser.set_defaults(run=_run)
 
 

@@ -1,7 +1,4 @@
-"""`edgewater up`: the options; the work is in edgewater_server/stack/up.py.
-
-**Delivery**: see edgewater_server/stack/up.py. **Bounds**: ports are 0 to 65535.
-"""
+"""The arguments of `edgewater up`. The stack itself is run by `edgewater_server/stack/up.py`."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ examples:
 
 def _port(text: str) -> int:
     if not text.isascii() or not text.isdecimal() or int(text) > 65535:
-        raise argparse.ArgumentTypeError(f"{text!r} is no port; use 0 (any free one) to 65535")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid port; use 0 (any free one) to 65535")
     return int(text)
 
 
@@ -31,33 +28,31 @@ def add_up_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater up` to its parser."""
     parser.description = (
         "Runs the whole stack on this machine in the foreground until Ctrl-C: MQTT broker, log, bridge, workers, and "
-        "an agent for function files. Started again on the same directory it goes on where it stopped, on the same "
-        "ports. Needs: pip install 'edgewater[all]'. Exit status: 0 after Ctrl-C or SIGTERM; 1 when a part cannot run."
+        "an agent for function files. A restart on the same directory resumes where it stopped, on the same ports. "
+        "Needs: pip install 'edgewater[all]'. Exit status: 0 after Ctrl-C or SIGTERM; 1 if a service cannot run."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
     parser.add_argument(
         "files", type=Path, nargs="*", metavar="FILE.py", help="functions, jobs, Flask or other WSGI applications"
     )
+    parser.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="data directory (default: %(default)s)")
+    _add_files(parser, "--functions", "FILE.py", "treat these files as functions, without detecting their kind")
+    _add_files(parser, "--jobs", "FILE.py", "treat these files as jobs, without detecting their kind")
     parser.add_argument(
-        "--dir", type=Path, default=DIRECTORY_DEFAULT, help="directory of everything kept (default: %(default)s)"
+        "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, passed to all services"
     )
-    _add_files(parser, "--functions", "FILE.py", "files that are functions, whatever they look like")
-    _add_files(parser, "--jobs", "FILE.py", "files that are jobs, likewise")
+    parser.add_argument("--device", default="", metavar="NAME", help="the agent's device name (default: the hostname)")
     parser.add_argument(
-        "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, given to all parts"
+        "--host", default="", metavar="ADDRESS", help="address for MQTT and HTTP to listen on (default: 127.0.0.1)"
     )
-    parser.add_argument("--device", default="", metavar="NAME", help="the agent's device (default: this host's name)")
-    parser.add_argument(
-        "--host", default="", metavar="ADDRESS", help="address for MQTT and HTTP to listen at (default: 127.0.0.1)"
-    )
-    for name, usual in (("mqtt", MQTT_PORT), ("http", 8080)):
+    for name, default_port in (("mqtt", MQTT_PORT), ("http", 8080)):
         parser.add_argument(
             f"--{name}-port",
             type=_port,
             default=None,
             metavar="PORT",
-            help=f"default: the one of the last start, else {usual} if it is free, else any",
+            help=f"default: the port of the last run, else {default_port} if it is free, else any free port",
         )
     parser.set_defaults(run=_run)
 

@@ -1,1 +1,1 @@
-"""The console: web pages that show what the command line knows, live, on this machine."""
+"""The web console: live pages for status, devices, alarms, charts and SQL, and routes for Prometheus and Grafana."""

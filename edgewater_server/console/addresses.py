@@ -14,13 +14,13 @@ __all__ = ["addresses", "how_to_open"]
 
 
 def addresses(host: str) -> list[str]:
-    """By which other machines reach what listens at `host`, the most likely one first."""
+    """Return the addresses at which other machines can reach a server that listens on `host`, the most likely first."""
     if client_host(host) == host:
         return [host]
     return machine_addresses(6 if ":" in host else 4)[:10] or [socket.gethostname()]
 
 
 def how_to_open(directory: Path) -> str:
-    """What lets other machines in."""
-    at = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
-    return f"this machine only; for others: edgewater console password NAME{at}, then start again"
+    """Return a hint on how to make the console available to other machines."""
+    dir_option = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
+    return f"this machine only; for others: edgewater console password NAME{dir_option}, then start again"

@@ -1,31 +1,31 @@
-"""The console's addresses: its pages, and the data behind them as JSON.
+"""The console's routes: the static pages, and the JSON API behind them.
 
-    GET  /                      the pages, as they lie in static/
-    GET  /api/overview          what needs a look, and whether rows get through
-    GET  /api/live              the same again and again, as server-sent events
-    GET  /api/devices           ?q= &state= &rows=
-    GET  /api/values            of the same devices: their last numbers, by the names of their readings
-    GET  /api/device            ?id=
-    GET  /api/series            ?device= &from= &to= &points= &name= (Unix seconds)
-    GET  /api/alarms            open ones, those of the last 30 days, and the rules
-    GET  /api/calls             the last calls through the gateway, and who serves them
-    GET  /api/jobs              jobs, and dead letters by their reason
-    GET  /api/letter            ?id= of a dead letter: as it came
+    GET  /                      the pages in static/
+    GET  /api/overview          current problems and throughput
+    GET  /api/live              the overview as a stream of server-sent events
+    GET  /api/devices           the device list; ?q= &state= &rows=
+    GET  /api/values            the latest numeric readings of the same devices
+    GET  /api/device            one device; ?id=
+    GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
+    GET  /api/alarms            open alarms, those of the last 30 days, and the rules
+    GET  /api/calls             the gateway's latest calls, and the devices that serve each function
+    GET  /api/jobs              jobs, and dead letters grouped by reason
+    GET  /api/letter            the reason and payload of a dead letter; ?id=
     GET  /api/tables            tables and their columns
-    POST /api/ask, /api/csv     {"sql": ...}: the first rows, or all as CSV
-    GET  /api/import/ID         how far the import of a file is
+    POST /api/ask, /api/csv     run {"sql": ...} and return the first rows, or all rows as CSV
+    GET  /api/import/ID         the progress of a file import
 
-What changes something is a POST below /api/do/:
+Every request that changes something is a POST below /api/do/:
 
-    POST /api/do/confirm, mute  {"alarm": number}
-    POST /api/do/register       {"device": ..., "values": {"site": ...}}
-    POST /api/do/file           {"name": ..., "bytes": ...}: a place for a file, as {"id": ...}
-    POST /api/do/file/ID        the file; then it is read
-    POST /api/do/plan/ID        {"device": ..., "options": {...}}: it is read again, so
-    POST /api/do/import/ID      it is imported as it was read last
+    POST /api/do/confirm, mute  acknowledge or mute {"alarm": number}
+    POST /api/do/register       update the device registry: {"device": ..., "values": {"site": ...}}
+    POST /api/do/file           reserve space for an upload, {"name": ..., "bytes": ...}; returns {"id": ...}
+    POST /api/do/file/ID        upload the file and start its preview
+    POST /api/do/plan/ID        preview it again with {"device": ..., "options": {...}}
+    POST /api/do/import/ID      import it with the options of the last preview
 
-An error is `{"error": ...}` in the words that the command line has. What needs the lake's libraries is imported when
-somebody asks: they take 100 MB.
+Errors are returned as `{"error": ...}`, with the same messages as on the command line. Modules that need the lake's
+libraries are imported on first use, because those take 100 MB of memory.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ _PIECE = 1 << 16
 
 
 class Console:
-    """The pages of the stack in `watch.directory`; `ending` is set when the server ends."""
+    """Builds the ASGI `app` for one stack. Set the `ending` event at shutdown to close the event streams."""
 
     def __init__(self, watch: Watch) -> None:
         self.ending = asyncio.Event()
@@ -85,7 +85,7 @@ class Console:
             Route("/api/device", self._device),
             Route("/api/series", self._series),
             Route("/api/alarms", self._alarms),
-            *(Route(f"/api/do/{what}", self._change, methods=["POST"]) for what in ("confirm", "mute", "register")),
+            *(Route(f"/api/do/{action}", self._change, methods=["POST"]) for action in ("confirm", "mute", "register")),
             Route("/api/calls", self._calls),
             Route("/api/jobs", self._jobs),
             Route("/api/letter", self._letter),
@@ -104,7 +104,7 @@ class Console:
         self.app = Guard(Starlette(routes=routes, exception_handlers=handlers))
 
     def _snapshot(self) -> Snapshot:
-        """The newest. StopError: nothing has landed yet, or there is no lake."""
+        """Return the lake's latest snapshot. Raise StopError if there is no lake or nothing has been written yet."""
         import lake
         from lake.lazy_imports.deferred_pandas import pandas_later
 
@@ -112,14 +112,14 @@ class Console:
         with self._lock:
             if self._lake is None:
                 try:
-                    place = lake_of(directory, look(directory, dict))
+                    location = lake_of(directory, look(directory, dict))
                 except StopError:
-                    place = str(directory)
+                    location = str(directory)
                 pandas_later()
-                self._lake = lake.open(place)
+                self._lake = lake.open(location)
             return self._lake.snapshot()
 
-    # Starlette runs what is no coroutine in a thread.
+    # Starlette runs the handlers that are not coroutines in a thread pool.
 
     def _overview(self, _: Request) -> Response:
         return JSONResponse(self._watch.overview())
@@ -137,9 +137,9 @@ class Console:
         return StreamingResponse(events(), media_type="text/event-stream")
 
     def _wanted(self, request: Request) -> dict[str, Any]:
-        asked = request.query_params
+        params = request.query_params
         rows = int(_number(request, "rows", DEVICES_SHOWN))
-        return self._devices.found(asked.get("q", ""), asked.get("state", ""), rows)
+        return self._devices.found(params.get("q", ""), params.get("state", ""), rows)
 
     def _found(self, request: Request) -> Response:
         return JSONResponse(self._wanted(request))
@@ -147,39 +147,41 @@ class Console:
     def _values(self, request: Request) -> Response:
         from .latest_values import latest_values
 
-        names = [one["device"] for one in self._wanted(request)["devices"] if one["readings"]]
+        names = [device["device"] for device in self._wanted(request)["devices"] if device["readings"]]
         return JSONResponse(latest_values(self._snapshot(), names) if names else {})
 
     def _device(self, request: Request) -> Response:
         from .device_history import last_values
 
         name = request.query_params.get("id", "")
-        found = self._devices.one(name)
-        if found is None:
-            return JSONResponse({"error": f"no device called {quoted(name)} has ever sent"}, 404)
+        device = self._devices.one(name)
+        if device is None:
+            return JSONResponse({"error": f"no device called {quoted(name)} has ever sent data"}, 404)
         document = self._watch.document()
-        heard = [one for one in document.get("devices", {}).get("devices", ()) if one["device"] == name]
-        functions = [one for one in document.get("functions", ()) if one["device"] == name]
-        values = last_values(self._snapshot(), name) if found["readings"] else []
-        return JSONResponse({**found, "heard": heard[0] if heard else None, "functions": functions, "values": values})
+        live_status = [item for item in document.get("devices", {}).get("devices", ()) if item["device"] == name]
+        functions = [item for item in document.get("functions", ()) if item["device"] == name]
+        values = last_values(self._snapshot(), name) if device["readings"] else []
+        return JSONResponse(
+            {**device, "heard": live_status[0] if live_status else None, "functions": functions, "values": values}
+        )
 
     def _series(self, request: Request) -> Response:
         from .device_history import POINTS_MAX, series
 
-        asked = request.query_params
+        params = request.query_params
         start_s, end_s = _number(request, "from"), _number(request, "to")
         points = int(_number(request, "points", POINTS_MAX))
-        found = series(self._snapshot(), asked.get("device", ""), start_s, end_s, points, asked.getlist("name"))
-        units = self._devices.units(asked.get("device", ""))
-        return JSONResponse({**found, "units": units} if units else found)
+        chart = series(self._snapshot(), params.get("device", ""), start_s, end_s, points, params.getlist("name"))
+        units = self._devices.units(params.get("device", ""))
+        return JSONResponse({**chart, "units": units} if units else chart)
 
     def _alarms(self, _: Request) -> Response:
         from edgewater_server.alarms.table import LISTED_MAX, listed
 
         files, alive = read_parts(self._watch.directory)
         alarms = listed(self._snapshot(), datetime.now(UTC) - timedelta(days=30))
-        found = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": alive.get("alarms", False)}
-        content = msgspec.json.encode({**found, "rules": files.get("alarms", {}).get("rules", [])})
+        document = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": alive.get("alarms", False)}
+        content = msgspec.json.encode({**document, "rules": files.get("alarms", {}).get("rules", [])})
         return Response(content, media_type="application/json")
 
     def _calls(self, _: Request) -> Response:
@@ -189,9 +191,9 @@ class Console:
     async def _change(self, request: Request) -> Response:
         from .write_api import make_change
 
-        what = request.url.path.rpartition("/")[2]
-        await run_in_threadpool(make_change, self._watch.directory, what, await _body(request), request.scope["user"])
-        if what == "register":
+        action = request.url.path.rpartition("/")[2]
+        await run_in_threadpool(make_change, self._watch.directory, action, await _body(request), request.scope["user"])
+        if action == "register":
             await run_in_threadpool(self._devices.forget)
         return JSONResponse({})
 
@@ -199,14 +201,14 @@ class Console:
         from .dead_letters import letters_by_reason
 
         document = self._watch.document()
-        parts = {one["name"]: one for one in document.get("processes", ())}
+        services = {process["name"]: process for process in document.get("processes", ())}
         jobs = [
             {
-                name: one[name]
+                name: process[name]
                 for name in ("name", "job", "rows", "rows_per_s", "lag_records", "keys", "queries", "failing")
             }
-            | {name: parts[one["name"]][name] for name in ("state", "detail")}
-            for one in document.get("workers", ())
+            | {name: services[process["name"]][name] for name in ("state", "detail")}
+            for process in document.get("workers", ())
         ]
         return JSONResponse({"jobs": jobs, "letters": letters_by_reason(self._snapshot())})
 
@@ -242,7 +244,7 @@ class Console:
         try:
             await self._imports.take(request.path_params["id"], request.stream())
         except ClientDisconnect:
-            raise RejectError("the browser has ended before all of the file was here") from None
+            raise RejectError("the browser disconnected before the upload was complete") from None
         return JSONResponse({})
 
     async def _plan(self, request: Request) -> Response:
@@ -256,8 +258,8 @@ class Console:
 
 def _pieces(file: IO[str]) -> Iterator[str]:
     with file:
-        while piece := file.read(_PIECE):
-            yield piece
+        while chunk := file.read(_PIECE):
+            yield chunk
 
 
 def _number(request: Request, name: str, default: float | None = None) -> float:
@@ -265,32 +267,32 @@ def _number(request: Request, name: str, default: float | None = None) -> float:
     if text is None and default is not None:
         return default
     try:
-        found = float(text or "")
+        number = float(text or "")
     except ValueError:
-        found = float("nan")
-    if not abs(found) < 1e15:
-        raise RejectError(f"{name}={quoted(text or '')} is no number")
-    return found
+        number = float("nan")
+    if not abs(number) < 1e15:
+        raise RejectError(f"{name}={quoted(text or '')} is not a number")
+    return number
 
 
 async def _body(request: Request) -> bytes:
     body = b""
-    async for piece in request.stream():
-        body += piece
+    async for chunk in request.stream():
+        body += chunk
         if len(body) > BODY_BYTES_MAX:
-            raise LimitError("the question's size in bytes", len(body), BODY_BYTES_MAX, "ask it with `edgewater query`")
+            raise LimitError("the query's size in bytes", len(body), BODY_BYTES_MAX, "run it with `edgewater query`")
     return body
 
 
 async def _sql(request: Request) -> str:
-    """Of a body in JSON, which no other site's page may send."""
+    """Return the SQL from a JSON request body. Pages of other sites are not allowed to send such a request."""
     try:
-        found = json.loads(await _body(request))["sql"]
+        sql = json.loads(await _body(request))["sql"]
     except (ValueError, KeyError, TypeError, RecursionError):
-        found = None
-    if not isinstance(found, str):
-        raise RejectError('a question is JSON: {"sql": "SELECT ..."}')
-    return found
+        sql = None
+    if not isinstance(sql, str):
+        raise RejectError('send the query as JSON: {"sql": "SELECT ..."}')
+    return sql
 
 
 async def _failed(_: Request, error: Exception) -> Response:

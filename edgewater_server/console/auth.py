@@ -1,15 +1,15 @@
-"""Who may do what in the console, and the addresses by which people sign in and out.
+"""Authenticate and authorize console requests, and serve the sign-in routes.
 
-    GET    /api/me         {"user": name or null, "role": "look" or "change"}
-    POST   /api/session    {"name": ..., "password": ...}: sign in
+    GET    /api/me         returns {"user": name or null, "role": "look" or "change"}
+    POST   /api/session    sign in with {"name": ..., "password": ...}
     DELETE /api/session    sign out
 
-Without users the console serves this machine alone, and everybody there may do everything. Otherwise `look` may read
-and ask, and all else needs `change`. Programs that read /metrics and /grafana/ may send name and password with each
-request (HTTP basic authentication); the password is checked once, then they have a session like everybody.
+Without users, the console serves only this machine and allows everything. With users, a viewer (stored as `look`) may
+read and run queries, and everything else needs an editor (`change`). Clients of /metrics and /grafana/ may use HTTP
+basic authentication. Their password is verified once, and then they have a session like a browser.
 
-**Bounds**: passwords are checked one at a time, beside the event loop; PAUSE_S passes after a wrong one, WAITING_MAX
-wait, and FAILURES_MAX wrong ones in a minute may come from one address.
+Limits: passwords are verified one at a time, outside the event loop. A wrong password is followed by a delay of
+FAILURE_DELAY_S. At most WAITING_MAX sign-ins may wait, and each address may fail FAILURES_MAX times a minute.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ log = logging.getLogger("edgewater.console")
 
 
 def role_needed(method: str, path: str) -> str:
-    """`look`, `change`, or nothing for what everybody may see."""
+    """Return the role that a request needs: "look", "change", or "" for a public path."""
     if method in ("GET", "HEAD"):
         return "" if path in _OPEN else "look"
     return "look" if method == "POST" and path in _QUESTIONS else "change"
@@ -71,7 +71,7 @@ class _Credentials(msgspec.Struct):
 
 
 class Access:
-    """To a console with `users`; one that other machines reach is `elsewhere`, and never open."""
+    """Enforces sign-in and roles. `elsewhere` means that other machines can connect, so sign-in is always required."""
 
     def __init__(self, users: Users | None = None, *, elsewhere: bool = False) -> None:
         self._users = users or Users()
@@ -83,8 +83,9 @@ class Access:
         self._waiting = 0
 
     async def __call__(self, app: App, scope: Message, receive: Receive, send: Send) -> None:
-        """Answer a request, or have `app` do so."""
-        path, token = scope["path"], self._token(scope)
+        """Pass an authorized request to `app`. Respond directly to rejected requests and to the sign-in routes."""
+        path = scope["path"]
+        token = self._token(scope)
         try:
             if path == "/api/session":
                 await self._signs(scope, receive, send, token)
@@ -96,13 +97,13 @@ class Access:
         needed = role_needed(scope["method"], path)
         if needed and not role:
             if path == "/" or path.endswith(".html"):
-                asked = scope["raw_path"] + (b"?" + scope["query_string"] if scope["query_string"] else b"")
-                there = f"{_SIGN_IN}?to={quote(asked, safe='')}"
-                await _answer(send, 303, {}, ("location", there))
+                target = scope["raw_path"] + (b"?" + scope["query_string"] if scope["query_string"] else b"")
+                location = f"{_SIGN_IN}?to={quote(target, safe='')}"
+                await _answer(send, 303, {}, ("location", location))
             else:
                 await _refuse(scope, send, 401, "sign in first")
         elif needed == "change" and role != "change":
-            await _refuse(scope, send, 403, "you may look here, not change anything")
+            await _refuse(scope, send, 403, "viewers cannot make changes; ask an editor")
         elif path == "/api/me":
             session = self._session(token)
             await _answer(send, 200, {"user": session and session.name, "role": role})
@@ -111,14 +112,14 @@ class Access:
             scope["user"] = session.name if session else "somebody at the console"
             await app(scope, receive, self._while_signed_in(token, send) if needed else send)
 
-    # Who it is
+    # Identifying the user
 
     def _token(self, scope: Message) -> str:
-        """Of the session that a request belongs to."""
+        """Return the request's session token: its cookie, or an HMAC of its basic authentication header."""
         credentials = _header(scope, b"authorization")
         if _for_programs(scope["path"]) and credentials:
             return hmac.new(self._secret, credentials.encode("latin-1"), hashlib.sha256).hexdigest()
-        cookies = (one.strip().partition("=") for one in _header(scope, b"cookie").split(";"))
+        cookies = (cookie.strip().partition("=") for cookie in _header(scope, b"cookie").split(";"))
         return next((value for name, _, value in cookies if name == _cookie(scope)), "")
 
     def _session(self, token: str) -> Session | None:
@@ -131,32 +132,38 @@ class Access:
         return session.user.role if session else ""
 
     async def _program(self, scope: Message, token: str) -> str:
-        """The role of a program that shows a password. RejectError, RetryError: as `_checked`."""
-        kind, _, coded = _header(scope, b"authorization").partition(" ")
-        if not _for_programs(scope["path"]) or kind.lower() != "basic":
+        """Return the role for the request's basic authentication, or "" if it has none. Raise as `_start_session`."""
+        scheme, _, encoded = _header(scope, b"authorization").partition(" ")
+        if not _for_programs(scope["path"]) or scheme.lower() != "basic":
             return ""
         try:
-            name, _, password = base64.b64decode(coded, validate=True).decode().partition(":")
+            name, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
         except (binascii.Error, UnicodeDecodeError):
             return ""
         return (await self._checked(scope, "program", name, password, token)).user.role
 
     async def _checked(self, scope: Message, kind: str, name: str, password: str, token: str) -> Session:
-        """A new session. RejectError: the password is wrong, or the name. RetryError: too many were."""
-        # A program that goes on with an old password keeps nobody at its address from signing in.
-        who = f"{kind} {(scope['client'] or [''])[0]}"
+        """Verify the password and return a new session.
+
+        Raises:
+            RejectError: the name or the password is wrong.
+            RetryError: too many attempts have failed or are waiting.
+        """
+        # Programs and browsers are counted separately, so a program with an old password cannot lock out the users at
+        # its address.
+        client = f"{kind} {(scope['client'] or [''])[0]}"
         if self._waiting >= WAITING_MAX:
-            raise RetryError("too many sign in at this moment; try again in a few seconds")
+            raise RetryError("too many sign-ins are in progress; try again in a few seconds")
         self._waiting += 1
         try:
             async with self._checking:
-                if not self._attempts.allowed(who, time.monotonic()):
+                if not self._attempts.allowed(client, time.monotonic()):
                     raise RetryError("too many wrong passwords came from this address; wait a minute")
                 users = self._users.now()
                 if await asyncio.to_thread(fits, password, users.get(name)):
                     return self._sessions.begin(token, name, users, time.monotonic())
-                self._attempts.failed(who, time.monotonic())
-                log.warning("%s came with a wrong name or password", who)
+                self._attempts.failed(client, time.monotonic())
+                log.warning("login failed for %s: wrong name or password", client)
                 await asyncio.sleep(PAUSE_S)
         finally:
             self._waiting -= 1
@@ -172,39 +179,39 @@ class Access:
         if scope["method"] != "POST":
             await _answer(send, 405, {"error": "POST signs in, DELETE signs out"})
             return
-        found = await _credentials(receive)
-        if found is None:
+        credentials = await _credentials(receive)
+        if credentials is None:
             await _answer(send, 400, {"error": 'to sign in send JSON: {"name": ..., "password": ...}'})
             return
-        new = secrets.token_urlsafe(32)
-        session = await self._checked(scope, "browser", found.name, found.password, new)
+        new_token = secrets.token_urlsafe(32)
+        session = await self._checked(scope, "browser", credentials.name, credentials.password, new_token)
         self._sessions.end(token)
-        cookie = _set_cookie(scope, new, int(LIFE_S))
+        cookie = _set_cookie(scope, new_token, int(LIFE_S))
         await _answer(send, 200, {"user": session.name, "role": session.user.role}, ("set-cookie", cookie))
 
     def _while_signed_in(self, token: str, send: Send) -> Send:
-        """Events, which go on without an end, end with the session."""
-        events = over = False
+        """Wrap `send` so that an event stream is closed when its session ends."""
+        is_event_stream = is_closed = False
 
-        async def sent(message: Message) -> None:
-            nonlocal events, over
+        async def checked_send(message: Message) -> None:
+            nonlocal is_event_stream, is_closed
             if message["type"] == "http.response.start":
-                events = any(value.startswith(b"text/event-stream") for _, value in message.get("headers", ()))
-            elif events and not over and not self._role(token):
-                over = True
+                is_event_stream = any(value.startswith(b"text/event-stream") for _, value in message.get("headers", ()))
+            elif is_event_stream and not is_closed and not self._role(token):
+                is_closed = True
                 await send({"type": "http.response.body", "body": b""})
-            if not over:
+            if not is_closed:
                 await send(message)
 
-        return sent
+        return checked_send
 
 
-def _header(scope: Message, wanted: bytes) -> str:
-    return next((value.decode("latin-1") for name, value in scope["headers"] if name.lower() == wanted), "")
+def _header(scope: Message, header_name: bytes) -> str:
+    return next((value.decode("latin-1") for name, value in scope["headers"] if name.lower() == header_name), "")
 
 
 def _cookie(scope: Message) -> str:
-    """Browsers send cookies to all ports of a host: two consoles there must not take each other's."""
+    """Return a cookie name that includes the port, because browsers share cookies between all ports of a host."""
     return f"edgewater-{(scope.get('server') or ('', ''))[1]}"
 
 
@@ -214,7 +221,8 @@ def _set_cookie(scope: Message, token: str, life_s: int) -> str:
 
 
 async def _credentials(receive: Receive) -> _Credentials | None:
-    body, more = b"", True
+    body = b""
+    more = True
     while more and len(body) <= BODY_BYTES_MAX:
         message = await receive()
         body += message.get("body", b"")
@@ -225,10 +233,10 @@ async def _credentials(receive: Receive) -> _Credentials | None:
         return None
 
 
-async def _refuse(scope: Message, send: Send, status: int, why: str) -> None:
-    asks = status == 401 and _for_programs(scope["path"])
-    headers = [("www-authenticate", 'Basic realm="Edgewater", charset="UTF-8"')] if asks else []
-    await _answer(send, status, {"error": why}, *headers)
+async def _refuse(scope: Message, send: Send, status: int, message: str) -> None:
+    should_challenge = status == 401 and _for_programs(scope["path"])
+    headers = [("www-authenticate", 'Basic realm="Edgewater", charset="UTF-8"')] if should_challenge else []
+    await _answer(send, status, {"error": message}, *headers)
 
 
 async def _answer(send: Send, status: int, document: dict[str, Any], *headers: tuple[str, str]) -> None:

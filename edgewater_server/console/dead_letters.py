@@ -1,6 +1,6 @@
-"""Dead letters for a page: the newest ones together by their reason, and one of them as it came.
+"""Summarize dead letters for the jobs page, and show a single one with its payload.
 
-**Bounds**: LETTERS_MAX of the newest; a payload as `edgewater dead-letters show` shows it.
+Limits: only the newest LETTERS_MAX are grouped. A payload is shortened as in `edgewater dead-letters show`.
 """
 
 from __future__ import annotations
@@ -16,25 +16,25 @@ LETTERS_MAX = 1000
 
 
 def letters_by_reason(snapshot: Snapshot) -> dict[str, Any]:
-    """Groups of one reason and job, the newest first, and how many letters there are in all."""
+    """Return the newest dead letters grouped by reason and job, and the total number of dead letters."""
     if "dead_letters" not in snapshot.tables:
         return {"groups": [], "shown": 0, "count": 0}
     letters, count = dead_letters(snapshot, Wanted(), LETTERS_MAX)
     groups: dict[tuple[str, str | None], dict[str, Any]] = {}
-    for one in letters:
-        reason = (one["reason"] or "").strip().partition("\n")[0]
-        at = None if one["received_at"] is None else one["received_at"].timestamp()
+    for letter in letters:
+        reason = (letter["reason"] or "").strip().partition("\n")[0]
+        at = None if letter["received_at"] is None else letter["received_at"].timestamp()
         group = groups.setdefault(
-            (reason, one["job"]),
-            {"reason": reason, "job": one["job"], "newest": one["id"], "last": at, "count": 0, "devices": set()},
+            (reason, letter["job"]),
+            {"reason": reason, "job": letter["job"], "newest": letter["id"], "last": at, "count": 0, "devices": set()},
         )
         group["count"] += 1
-        group["devices"].add(one["device"])
-    shown = [{**group, "devices": sorted(group["devices"] - {None})} for group in groups.values()]
-    return {"groups": shown, "shown": len(letters), "count": count}
+        group["devices"].add(letter["device"])
+    summaries = [{**group, "devices": sorted(group["devices"] - {None})} for group in groups.values()]
+    return {"groups": summaries, "shown": len(letters), "count": count}
 
 
 def letter_text(snapshot: Snapshot, identifier: str) -> str:
-    """The whole reason and the payload. RejectError: there is no such letter."""
-    found = dead_letter(snapshot, identifier)
-    return "\n".join([(found["reason"] or "").strip(), "", *payload_lines(found["payload"])])
+    """Return a dead letter's full reason and its payload. Raise RejectError if the id does not exist."""
+    letter = dead_letter(snapshot, identifier)
+    return "\n".join([(letter["reason"] or "").strip(), "", *payload_lines(letter["payload"])])

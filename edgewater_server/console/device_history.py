@@ -1,9 +1,10 @@
-"""What the lake has of one device: its last values, and its readings over time on a grid of equal steps.
+"""Query the latest values of one device, and its readings downsampled into time buckets of equal length (steps).
 
-Each step is merged from partial results (count, sum, lowest, highest), never from means, so sums are the same at every
-zoom. Steps below a minute come from the rows themselves, where the lake still has them all; steps of hours from the
-hours of each file, which are kept.
-**Bounds**: POINTS_MAX steps, READINGS_MAX readings, TIMEOUT_S a query, MEMORY_BYTES for all at once.
+Each bucket is merged from partial aggregates (count, sum, min, max) and never from means, so totals are the same at
+every zoom level. Buckets shorter than a minute come from the raw rows, if the lake still has all of them. Buckets of an
+hour or more come from hourly aggregates that are cached per file.
+
+Limits: POINTS_MAX buckets, READINGS_MAX readings, TIMEOUT_S per query, and MEMORY_BYTES for all queries together.
 """
 
 from __future__ import annotations
@@ -38,25 +39,28 @@ _FIGURES = {
     _MINUTES: ("minute", 'sum("count")::BIGINT', 'sum("sum")', 'min("min")', 'max("max")', '"count" > 0'),
     _ROWS: ("ts", "count(*)", "sum(value)", "min(value)", "max(value)", "NOT isnan(value) AND unset_clock IS NULL"),
 }
-"""Table -> its time, how many values a step has, their sum, the lowest and the highest, and which rows count."""
+"""For each table: its time column, the SQL for a bucket's count, sum, min and max, and the filter for valid rows."""
 
 _PLACE = ("ts", "epoch", "seq", "row")
-"""What says which of two readings was the last."""
+"""The columns that decide which of two readings is the later one."""
 
 
 def step_for(seconds: float, points: int) -> int:
-    """The smallest step, in seconds, with which a time has at most `points` of them."""
-    least = seconds / points
-    return next((step for step in _STEPS if step >= least), math.ceil(least / _DAY_S) * _DAY_S)
+    """Return the shortest bucket length, in seconds, that divides `seconds` into at most `points` buckets."""
+    minimum = seconds / points
+    return next((step for step in _STEPS if step >= minimum), math.ceil(minimum / _DAY_S) * _DAY_S)
 
 
 def series(
     snapshot: Snapshot, device: str, start_s: float, end_s: float, points: int, names: Sequence[str] = ()
 ) -> dict[str, Any]:
-    """Readings of `device` (`names`, or all) from `start_s` to `end_s`, both moved to whole minutes: for each the
-    beginnings of its steps that have values, with `count`, `sum`, `min` and `max`. RejectError: a time that is none."""
+    """Return the readings `names` (default: all) of `device`, in buckets. The range is widened to whole minutes.
+
+    Each reading has the lists `at` (the starts of its non-empty buckets), `count`, `sum`, `min` and `max`. Raise
+    RejectError if the time range is invalid.
+    """
     if not 0 <= start_s < end_s <= datetime(9999, 1, 1, tzinfo=UTC).timestamp():
-        raise RejectError("the chart's time must begin before it ends, and lie between the years 1970 and 9999")
+        raise RejectError("the time range must start before it ends, and lie between the years 1970 and 9999")
     start, end = math.floor(start_s / _MINUTE_S) * _MINUTE_S, math.ceil(end_s / _MINUTE_S) * _MINUTE_S
     step = step_for(end - start, max(1, min(points, POINTS_MAX)))
     if step < _HOUR_S:
@@ -68,30 +72,32 @@ def series(
         if pc.sum(fine["count"]) == pc.sum(steps["count"]):
             steps = fine
         else:
-            step = _MINUTE_S  # rows that were removed, or came before there were minutes
-    found: dict[str, dict[str, Any]] = {}
+            step = _MINUTE_S  # The raw rows do not match the minute table: some were deleted, or predate it.
+    by_name: dict[str, dict[str, Any]] = {}
     for row in steps.to_pylist():
-        one = found.setdefault(row["name"] or "", {"at": [], "count": [], "sum": [], "min": [], "max": []})
-        for key, values in one.items():
+        reading = by_name.setdefault(row["name"] or "", {"at": [], "count": [], "sum": [], "min": [], "max": []})
+        for key, values in reading.items():
             values.append(row[key] if key in ("at", "count") else _finite(row[key]))
-    shown = [{"name": name, **found[name]} for name in sorted(found)]
+    readings = [{"name": name, **by_name[name]} for name in sorted(by_name)]
     return {
         "from": start,
         "to": end,
         "step": step,
-        "readings": shown[:READINGS_MAX],
-        "more": max(0, len(shown) - READINGS_MAX),
+        "readings": readings[:READINGS_MAX],
+        "more": max(0, len(readings) - READINGS_MAX),
     }
 
 
-def _steps(snapshot: Snapshot, table: str, what: tuple[str, int, int], step: int, names: Sequence[str]) -> pa.Table:
-    device, start, end = what[0], *(datetime.fromtimestamp(at, UTC) for at in what[1:])
-    time, counts = _FIGURES[table][0], _FIGURES[table][-1]
+def _steps(
+    snapshot: Snapshot, table: str, device_range: tuple[str, int, int], step: int, names: Sequence[str]
+) -> pa.Table:
+    device, start, end = device_range[0], *(datetime.fromtimestamp(at, UTC) for at in device_range[1:])
+    time, row_filter = _FIGURES[table][0], _FIGURES[table][-1]
     relation = snapshot.relation(table, [("device", "=", device), (time, ">=", start), (time, "<", end)])
-    wanted = f"AND name IN ({', '.join('?' * len(names))})" if names else ""
+    name_filter = f"AND name IN ({', '.join('?' * len(names))})" if names else ""
     sql = (
         f"SELECT {_columns(table, step)} FROM {stored_as(relation)} "  # noqa: S608 - constants
-        f"WHERE device = ? AND {time} >= ? AND {time} < ? AND {counts} {wanted} GROUP BY ALL ORDER BY ALL"
+        f"WHERE device = ? AND {time} >= ? AND {time} < ? AND {row_filter} {name_filter} GROUP BY ALL ORDER BY ALL"
     )
     return run_own(relation, sql, [device, start, end, *names], _LIMITS).arrow()
 
@@ -102,53 +108,57 @@ def _columns(table: str, step: int) -> str:
     return f"name, {at} AS at, {count} AS count, {total} AS sum, {low} AS min, {high} AS max"
 
 
-def _long_steps(snapshot: Snapshot, what: tuple[str, int, int], step: int, names: Sequence[str]) -> pa.Table:
-    """Steps of hours: merged from whole hours, and from minutes where `what` begins or ends within an hour."""
-    device, start, end = what
+def _long_steps(snapshot: Snapshot, device_range: tuple[str, int, int], step: int, names: Sequence[str]) -> pa.Table:
+    """Return buckets of an hour or more. They are merged from full hours, and from minutes at the range's edges."""
+    device, start, end = device_range
     first = min(math.ceil(start / _HOUR_S) * _HOUR_S, end)
     last = max(math.floor(end / _HOUR_S) * _HOUR_S, first)
-    pieces = ((start, first, _MINUTE_S), (first, last, _HOUR_S), (last, end, _MINUTE_S))
-    rows = pa.concat_tables([_kept(snapshot, device, *piece) for piece in pieces if piece[0] < piece[1]])
+    ranges = ((start, first, _MINUTE_S), (first, last, _HOUR_S), (last, end, _MINUTE_S))
+    rows = pa.concat_tables(
+        [_kept(snapshot, device, *time_range) for time_range in ranges if time_range[0] < time_range[1]]
+    )
     if names:
         rows = rows.filter(pc.is_in(rows["name"], pa.array(names, pa.string())))
     rows = rows.set_column(1, "at", pc.multiply(pc.divide(rows["at"], step), step))
-    figures = [("count", "sum"), ("sum", "sum"), ("min", "min"), ("max", "max")]
-    merged = rows.group_by(["name", "at"], use_threads=False).aggregate(figures)
+    aggregates = [("count", "sum"), ("sum", "sum"), ("min", "min"), ("max", "max")]
+    merged = rows.group_by(["name", "at"], use_threads=False).aggregate(aggregates)
     return merged.rename_columns(rows.column_names).sort_by("at")
 
 
 def _kept(snapshot: Snapshot, device: str, start: int, end: int, step: int) -> pa.Table:
-    """Steps of the minute table from each file; kept are the hours of all times, and the minutes of a single hour."""
+    """Aggregate the minute table through the per-file cache, which holds all hours, or the minutes of one hour."""
     hour = start // _HOUR_S * _HOUR_S
     between = [datetime.fromtimestamp(at, UTC) for at in (hour, end if step == _HOUR_S else hour + _HOUR_S)]
     within = [("minute", ">=", between[0]), ("minute", "<", between[1])]
     relation = snapshot.relation(_MINUTES, [("device", "=", device), *within])
-    where, parameters = f"device = ? AND {_FIGURES[_MINUTES][-1]}", list[object]([device])
+    where = f"device = ? AND {_FIGURES[_MINUTES][-1]}"
+    parameters: list[object] = [device]
     if step < _HOUR_S:
-        where, parameters = f"{where} AND minute >= ? AND minute < ?", [device, *between]
+        where += " AND minute >= ? AND minute < ?"
+        parameters += between
     steps = by_file(relation, snapshot.files(_MINUTES), _columns(_MINUTES, step), where, parameters, _LIMITS)
     return steps.filter(pc.and_(pc.greater_equal(steps["at"], start), pc.less(steps["at"], end)))
 
 
 def last_values(snapshot: Snapshot, device: str) -> list[dict[str, Any]]:
-    """Of each reading of `device` the last value, a number or text, and when it was measured (Unix seconds)."""
-    found: list[dict[str, Any]] = []
+    """Return the latest value (number or text) of each reading of `device`, with its time in Unix seconds."""
+    values: list[dict[str, Any]] = []
     for table, prefix, value in ((_MINUTES, "last_", "last"), ("readings_text", "", "value")):
         if table not in snapshot.tables:
             continue
-        places = ", ".join(f"'{name}': {prefix}{name}" for name in _PLACE[1:])
-        columns = f"name, max({{'ts': epoch({prefix}ts), {places}, 'value': {value}}}) AS newest"
+        order_fields = ", ".join(f"'{name}': {prefix}{name}" for name in _PLACE[1:])
+        columns = f"name, max({{'ts': epoch({prefix}ts), {order_fields}, 'value': {value}}}) AS newest"
         relation = snapshot.relation(table, [("device", "=", device)])
         newest = by_file(relation, snapshot.files(table), columns, "device = ?", [device], _LIMITS).flatten()
         newest = newest.rename_columns(["name", *_PLACE, "value"]).sort_by([(name, "ascending") for name in _PLACE])
         last = {row["name"] or "": row for row in newest.to_pylist()}
-        found += [
+        values += [
             {"name": name, "value": _finite(last[name]["value"]), "at": _finite(last[name]["ts"])}
             for name in sorted(last)
         ]
-    return found
+    return values
 
 
 def _finite(value: Any) -> Any:
-    """JSON has no NaN and no infinities."""
+    """Replace NaN and infinities with None, because JSON cannot represent them."""
     return None if isinstance(value, float) and not math.isfinite(value) else value

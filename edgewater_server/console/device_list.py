@@ -1,7 +1,7 @@
-"""The list of `edgewater devices` for pages that ask again and again: found, sorted and cut here, not in the browser.
+"""Cache the device list of `edgewater devices`, and search and truncate it on the server for pages that poll.
 
-**Bounds**: the list is made anew KEPT_S, and ten times as long as it took, after the last one. Pages get that one
-meanwhile, unless nobody has asked for OLD_S more.
+Limits: the list expires after CACHE_TTL_S plus ten times the time that it took to build. An expired list is still
+served while it is rebuilt in the background, unless it expired more than STALE_MAX_S ago.
 """
 
 from __future__ import annotations
@@ -22,8 +22,7 @@ ROWS_MAX = 1000
 
 
 class _Known(NamedTuple):
-    """The devices by name, in their order; of each the text that is searched; from when on rows were counted; and until
-    when the list is good."""
+    """The devices by name, the search text of each, the time since which rows were counted, and the expiry time."""
 
     devices: dict[str, dict[str, Any]]
     texts: list[str]
@@ -32,7 +31,7 @@ class _Known(NamedTuple):
 
 
 class KnownDevices:
-    """Of the stack in `directory`."""
+    """The cached device list of the stack in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -40,75 +39,80 @@ class KnownDevices:
         self._lock = threading.Lock()
 
     def all(self) -> list[dict[str, Any]]:
-        """As `device_list` has them. StopError: no stack."""
+        """Return all devices, in the format of `edgewater devices --json`. Raise StopError if there is no stack."""
         return [*self._newest().devices.values()]
 
     def _newest(self) -> _Known:
-        known, now_s = self._known, time.monotonic()
-        if known is None or now_s >= known.until_s + OLD_S:
+        cached = self._known
+        now_s = time.monotonic()
+        if cached is None or now_s >= cached.until_s + OLD_S:
             return self._renewed()
-        if now_s >= known.until_s and not self._lock.locked():
+        if now_s >= cached.until_s and not self._lock.locked():
             threading.Thread(target=self._renew, name="console-devices", daemon=True).start()
-        return known
+        return cached
 
     def _renew(self) -> None:
         try:
             self._renewed()
         except (EdgewaterError, OSError):
-            self._known = None  # who asks next is told why
+            self._known = None  # The next request rebuilds the list and gets the error.
 
     def _renewed(self) -> _Known:
-        """A good list: somebody may have been first."""
+        """Rebuild the list, unless another thread has just done so, and return it."""
         with self._lock:
-            known, began_s = self._known, time.monotonic()
-            if known is None or began_s >= known.until_s:
-                found, since = device_list(self._directory)
+            cached = self._known
+            started_s = time.monotonic()
+            if cached is None or started_s >= cached.until_s:
+                devices, since = device_list(self._directory)
                 texts = [
-                    " ".join([one["device"], *one["readings"], *one.get("register", {}).values()]).casefold()
-                    for one in found
+                    " ".join([device["device"], *device["readings"], *device.get("register", {}).values()]).casefold()
+                    for device in devices
                 ]
                 ended_s = time.monotonic()
-                known = self._known = _Known(
-                    {one["device"]: one for one in found},
+                cached = self._known = _Known(
+                    {device["device"]: device for device in devices},
                     texts,
                     None if since is None else since.timestamp(),
-                    ended_s + KEPT_S + 10 * (ended_s - began_s),
+                    ended_s + KEPT_S + 10 * (ended_s - started_s),
                 )
-            return known
+            return cached
 
     def found(self, text: str, state: str, rows: int) -> dict[str, Any]:
-        """The first `rows` whose name, or one of whose readings, has `text` in it; `state` is `trouble`, `silent` or
-        nothing. With how many there are in each state."""
-        known, words = self._newest(), text.casefold().split()
-        among = [
-            one
-            for one, searched in zip(known.devices.values(), known.texts, strict=True)
-            if all(word in searched for word in words)
+        """Return the first `rows` matching devices, and the number of matches in each state.
+
+        A device matches if every word of `text` occurs in its name, readings or registry values. `state` is "trouble",
+        "silent", or "" for all.
+        """
+        cached = self._newest()
+        words = text.casefold().split()
+        matches = [
+            device
+            for device, search_text in zip(cached.devices.values(), cached.texts, strict=True)
+            if all(word in search_text for word in words)
         ]
         states = {
-            "": among,
-            "trouble": [one for one in among if one["silent"] or one["trouble"]],
-            "silent": [one for one in among if one["silent"]],
+            "": matches,
+            "trouble": [device for device in matches if device["silent"] or device["trouble"]],
+            "silent": [device for device in matches if device["silent"]],
         }
-        chosen = states.get(state, among)
+        selected = states.get(state, matches)
         return {
-            "devices": chosen[: max(0, min(rows, ROWS_MAX))],
-            "count": len(chosen),
-            "states": {name: len(found) for name, found in states.items()},
-            "since": known.since,
+            "devices": selected[: max(0, min(rows, ROWS_MAX))],
+            "count": len(selected),
+            "states": {name: len(members) for name, members in states.items()},
+            "since": cached.since,
         }
 
     def forget(self) -> None:
-        """The register has changed."""
+        """Discard the cached list, for example after the registry has changed."""
         with self._lock:
             self._known = None
 
     def units(self, name: str) -> dict[str, str]:
-        """Of the readings of the device called `name`, by the last list."""
-        known = self._known
-        registered = {} if known is None else known.devices.get(name, {}).get("register", {})
+        """Return the units of a device's readings from the cached list, without refreshing it."""
+        cached = self._known
+        registered = {} if cached is None else cached.devices.get(name, {}).get("register", {})
         return {key.removesuffix(".unit"): value for key, value in registered.items() if key.endswith(".unit")}
 
     def one(self, name: str) -> dict[str, Any] | None:
-        """The device called `name`."""
         return self._newest().devices.get(name)

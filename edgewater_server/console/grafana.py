@@ -1,8 +1,10 @@
-"""Answers that Grafana's Infinity data source reads as they are: a JSON list of rows, times in Unix milliseconds.
+"""Build responses for Grafana's Infinity data source: JSON lists of rows, with times in Unix milliseconds.
 
-A dashboard's panels ask one after the other, while rows land. Those that name the same refresh get one snapshot.
-**Bounds**: SNAPSHOTS_MAX snapshots for SNAPSHOT_KEPT_S; DEVICES_MAX devices a chart, ANSWER_BYTES_MAX a question (in
-memory, before it is JSON); the rest as for the console's own pages.
+A dashboard's panels send their queries one after another while new rows arrive. Queries with the same `refresh` id read
+the same snapshot, so the panels agree.
+
+Limits: SNAPSHOTS_MAX snapshots are cached for SNAPSHOT_TTL_S. A chart has at most DEVICES_MAX devices, and a query
+result RESULT_BYTES_MAX (in memory, before JSON encoding). The limits of the console's own pages also apply.
 """
 
 from __future__ import annotations
@@ -29,11 +31,11 @@ SNAPSHOTS_MAX = 16
 DEVICES_MAX = 20
 ANSWER_BYTES_MAX = 10_000_000
 _APART = 3
-"""Values that are further apart than so many times the usual have a gap between them, as in the console's charts."""
+"""Values more than this many median intervals apart are drawn with a gap, as in the console's charts."""
 
 
 class Refreshes:
-    """One snapshot for each refresh of a dashboard, whatever name it gives itself; threads may share it."""
+    """Caches one snapshot for each dashboard refresh id. It is thread-safe."""
 
     def __init__(self, newest: Callable[[], Snapshot]) -> None:
         self._newest = newest
@@ -41,7 +43,7 @@ class Refreshes:
         self._lock = threading.Lock()
 
     def snapshot(self, refresh: str) -> Snapshot:
-        """The newest one when this refresh asked first; without a name always the newest."""
+        """Return the snapshot that was the latest when `refresh` was first seen. For an empty id, return the latest."""
         if not refresh:
             return self._newest()
         with self._lock:
@@ -58,37 +60,37 @@ class Refreshes:
 def chart_rows(
     snapshot: Snapshot, devices: Sequence[str], start_s: float, end_s: float, points: int, names: Sequence[str]
 ) -> list[dict[str, Any]]:
-    """What the charts page draws of each device, in order of time, with a row without values where a gap begins."""
+    """Return the chart points of the devices in time order. A row without values marks the start of each gap."""
     from .device_history import series
 
     if not devices:
-        raise RejectError("which device? Name it with device=")
+        raise RejectError("the parameter device= is missing")
     if len(devices) > DEVICES_MAX:
         raise LimitError("devices of one chart", len(devices), DEVICES_MAX, "choose fewer")
     rows = [
-        {"time": at * 1000, "device": device, "name": one["name"], **values}
+        {"time": at * 1000, "device": device, "name": reading["name"], **values}
         for device in devices
-        for found in [series(snapshot, device, start_s, end_s, points, names)]
-        for one in found["readings"]
-        for at, values in _values(one, found["step"])
+        for chart in [series(snapshot, device, start_s, end_s, points, names)]
+        for reading in chart["readings"]
+        for at, values in _values(reading, chart["step"])
     ]
     return sorted(rows, key=lambda row: row["time"])
 
 
-def _values(one: Mapping[str, Any], step: int) -> Iterator[tuple[int, dict[str, Any]]]:
-    at = one["at"]
-    apart = sorted(after - before for before, after in itertools.pairwise(at))
-    usual = apart[len(apart) // 2] if apart else step
-    for index, begins in enumerate(at):
-        count, total = one["count"][index], one["sum"][index]
+def _values(reading: Mapping[str, Any], step: int) -> Iterator[tuple[int, dict[str, Any]]]:
+    at = reading["at"]
+    intervals = sorted(after - before for before, after in itertools.pairwise(at))
+    median_interval = intervals[len(intervals) // 2] if intervals else step
+    for index, start in enumerate(at):
+        count, total = reading["count"][index], reading["sum"][index]
         mean = None if total is None else total / count
-        yield begins, {"mean": mean, "min": one["min"][index], "max": one["max"][index], "count": count}
-        if index + 1 < len(at) and at[index + 1] - begins > _APART * usual:
-            yield begins + step, {"mean": None, "min": None, "max": None, "count": 0}
+        yield start, {"mean": mean, "min": reading["min"][index], "max": reading["max"][index], "count": count}
+        if index + 1 < len(at) and at[index + 1] - start > _APART * median_interval:
+            yield start + step, {"mean": None, "min": None, "max": None, "count": 0}
 
 
 def answer_rows(snapshot: Snapshot, sql: str) -> str:
-    """The rows of a SELECT as JSON. RejectError: too many, or what the guard of questions refuses."""
+    """Run a SELECT and return its rows as JSON. Raise RejectError if it is not allowed or the result is too large."""
     import pyarrow as pa
 
     from lake.query.output_formats import write_json
@@ -96,16 +98,16 @@ def answer_rows(snapshot: Snapshot, sql: str) -> str:
     from .query_api import answering
 
     lines = io.StringIO()
-    with answering(snapshot, sql) as answer:
+    with answering(snapshot, sql) as result:
         schema = pa.schema(
-            [field.with_type(pa.float64()) if pa.types.is_decimal(field.type) else field for field in answer.schema]
+            [field.with_type(pa.float64()) if pa.types.is_decimal(field.type) else field for field in result.schema]
         )
-        write_json(schema, _as_numbers(answer, schema), lines)
+        write_json(schema, _as_numbers(result, schema), lines)
     return f"[{','.join(lines.getvalue().splitlines())}]"
 
 
 def _as_numbers(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-    """Infinity takes a column for numbers or for text, never for both: what JSON has no number for is null."""
+    """Replace NaN and infinities with null, because Infinity cannot mix numbers and strings in one column."""
     import pyarrow as pa
 
     import lake.lazy_imports.pyarrow_compute as pc
@@ -114,8 +116,8 @@ def _as_numbers(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> Iterato
     for batch in batches:
         size += batch.nbytes
         if size > ANSWER_BYTES_MAX:
-            remedy = "ask for fewer rows: add up what belongs together, or say LIMIT"
-            raise LimitError("the answer's size in bytes", size, ANSWER_BYTES_MAX, remedy)
+            remedy = "select fewer rows: aggregate them, or add a LIMIT"
+            raise LimitError("the result's size in bytes", size, ANSWER_BYTES_MAX, remedy)
         columns = []
         for column, field in zip(batch.columns, schema, strict=True):
             if pa.types.is_floating(field.type):
@@ -127,27 +129,27 @@ def _as_numbers(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> Iterato
 
 
 def device_rows(devices: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Those of `edgewater devices`."""
+    """Convert the device list of `edgewater devices` into rows."""
     return [
         {
-            "device": one["device"],
-            "seen": None if one["seen_at"] is None else round(one["seen_at"] * 1000),
-            "rows": one["rows"],
-            "silent": one["silent"],
-            "trouble": one["trouble"],
+            "device": device["device"],
+            "seen": None if device["seen_at"] is None else round(device["seen_at"] * 1000),
+            "rows": device["rows"],
+            "silent": device["silent"],
+            "trouble": device["trouble"],
         }
-        for one in devices
+        for device in devices
     ]
 
 
-def reading_names(devices: Iterable[Mapping[str, Any]], chosen: Sequence[str]) -> list[dict[str, str]]:
-    """What the chosen devices measure; all devices where none is chosen."""
-    names = {name for one in devices if not chosen or one["device"] in chosen for name in one["readings"]}
+def reading_names(devices: Iterable[Mapping[str, Any]], selected: Sequence[str]) -> list[dict[str, str]]:
+    """Return the reading names of the `selected` devices, or of all devices if none is selected."""
+    names = {name for device in devices if not selected or device["device"] in selected for name in device["readings"]}
     return [{"name": name} for name in sorted(names)]
 
 
 def figures(overview: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """The figures of the console's first page, in one row."""
+    """Return the key numbers of the overview page as a single row."""
     flow, devices = overview["lake"], overview["devices"]
     return [
         {
@@ -164,13 +166,13 @@ def figures(overview: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def problem_rows(overview: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """What needs a look, worst first; `since` is null for what was there when the console started."""
+    """Return the current problems, worst first. `since` is null for those that existed when the console started."""
     return [
         {
-            "level": one["level"],
-            "title": one["title"],
-            "text": one["text"],
-            "since": None if one["since"] is None else round(one["since"] * 1000),
+            "level": problem["level"],
+            "title": problem["title"],
+            "text": problem["text"],
+            "since": None if problem["since"] is None else round(problem["since"] * 1000),
         }
-        for one in overview["needs"]
+        for problem in overview["needs"]
     ]

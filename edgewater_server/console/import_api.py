@@ -1,6 +1,6 @@
-"""The files of the import page: each comes with the browser, is read, and then imported.
+"""Manage the files of the import page. Each file is uploaded, previewed, and then imported.
 
-**Bounds**: those of `uploads`; a file that nobody does anything with is removed after IDLE_S.
+Limits: those of `uploads.py` apply. A file that has not been used for IDLE_S is deleted.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class _Announced(msgspec.Struct, frozen=True):
 
 
 class Imports:
-    """Of the stack in `directory`."""
+    """The uploaded files of the stack in `directory`, by upload id."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -48,50 +48,52 @@ class Imports:
 
     # -- steps -------------------------------------------------------------------------------------------------
 
-    def announce(self, asked: bytes) -> str:
-        """A place for a file, `{"name": ..., "bytes": ...}`; its id."""
-        file = _decoded(asked, _Announced)
+    def announce(self, body: bytes) -> str:
+        """Reserve space for the file that `{"name": ..., "bytes": ...}` describes, and return its upload id."""
+        file = _decoded(body, _Announced)
         self._make_room()
-        coming = sum(other.size - other.came for other in self._files.values() if other.state == "coming")
+        pending_bytes = sum(other.size - other.came for other in self._files.values() if other.state == "coming")
         identifier = secrets.token_hex(8)
-        self._files[identifier] = BroughtFile(self._uploads.place(file.name, file.size, coming), file.name, file.size)
+        self._files[identifier] = BroughtFile(
+            self._uploads.place(file.name, file.size, pending_bytes), file.name, file.size
+        )
         asyncio.get_running_loop().call_later(IDLE_S + 1, self._tidy)
         return identifier
 
-    async def take(self, identifier: str, pieces: AsyncIterator[bytes]) -> None:
-        """The file itself; then it is read."""
+    async def take(self, identifier: str, chunks: AsyncIterator[bytes]) -> None:
+        """Save the file's content and start its preview."""
         file = self._file(identifier)
         if file.state != "coming" or file.came:
-            raise RejectError(f"{file.name} came already")
+            raise RejectError(f"{file.name} has already been uploaded")
         try:
-            await _save(pieces, file)
+            await _save(chunks, file)
         except BaseException:
             self._remove(identifier)
             raise
         file.read()
 
-    def plan(self, identifier: str, asked: bytes) -> None:
-        """Read it again, so: `{"device": ..., "options": {...}}`."""
+    def plan(self, identifier: str, body: bytes) -> None:
+        """Apply `{"device": ..., "options": {...}}`, and run the preview again unless it is still valid."""
         file = self._file(identifier)
         if file.state not in ("reading", "read", "failed"):
             raise RejectError(f"{file.name} is {file.state}")
-        wanted = _decoded(asked, Wanted)
-        if wanted.device:
-            check_device(wanted.device)
-        same = file.state == "read" and wanted.options == file.wanted.options
-        file.wanted = wanted
-        if not same:
+        requested = _decoded(body, Wanted)
+        if requested.device:
+            check_device(requested.device)
+        is_preview_current = file.state == "read" and requested.options == file.wanted.options
+        file.wanted = requested
+        if not is_preview_current:
             file.read()
 
     def bring(self, identifier: str) -> None:
-        """Import it as it was read last."""
+        """Import the file with the options of its last preview."""
         file = self._file(identifier)
         if file.state not in ("read", "failed") or "columns" not in file.found:
-            raise RejectError(f"{file.name} was not understood yet")
+            raise RejectError(f"{file.name} cannot be imported until its preview has succeeded")
         file.bring(self._directory)
 
     def how_far(self, identifier: str) -> dict[str, Any]:
-        """What the page shows of it."""
+        """Return the file's state and preview for the import page."""
         file = self._file(identifier)
         return {
             "name": file.name,
@@ -111,23 +113,22 @@ class Imports:
     def _file(self, identifier: str) -> BroughtFile:
         file = self._files.get(identifier)
         if file is None:
-            raise RejectError("the file is not here any more; choose it again")
+            raise RejectError("the upload has expired; choose it again")
         file.used_s = time.monotonic()
         return file
 
     def _tidy(self) -> None:
-        """Remove what nobody uses."""
         for identifier, file in list(self._files.items()):
             if file.state != "importing" and file.used_s < time.monotonic() - IDLE_S:
                 self._remove(identifier)
 
     def _make_room(self) -> None:
-        """For one more file; the one that was not used for longest goes."""
+        """Delete the least recently used file if there are FILES_MAX. Raise RetryError if all are being imported."""
         if len(self._files) < FILES_MAX:
             return
         idle = [(file.used_s, name) for name, file in self._files.items() if file.state != "importing"]
         if not idle:
-            raise RetryError(f"{FILES_MAX} files are being imported; bring this one when they are done")
+            raise RetryError(f"{FILES_MAX} files are being imported; upload this one when they are done")
         self._remove(min(idle)[1])
 
     def _remove(self, identifier: str) -> None:
@@ -141,23 +142,23 @@ def _end(files: dict[str, BroughtFile]) -> None:
         file.stop()
 
 
-async def _save(pieces: AsyncIterator[bytes], file: BroughtFile) -> None:
-    """RejectError: it is not what was announced; StopError: the disk is full."""
+async def _save(chunks: AsyncIterator[bytes], file: BroughtFile) -> None:
+    """Write the upload to disk. Raise RejectError if its size is not as announced, or StopError if writing fails."""
     try:
         with (file.folder / file.name).open("wb") as output:
-            piece = b""
-            async for part in pieces:
-                piece += part
-                file.came += len(part)
+            buffer = b""
+            async for chunk in chunks:
+                buffer += chunk
+                file.came += len(chunk)
                 file.used_s = time.monotonic()
-                if len(piece) >= _PIECE_BYTES:
-                    await asyncio.to_thread(output.write, piece)
-                    piece = b""
+                if len(buffer) >= _PIECE_BYTES:
+                    await asyncio.to_thread(output.write, buffer)
+                    buffer = b""
                 if file.came > file.size:
                     break
-            output.write(piece)
+            output.write(buffer)
     except OSError as error:
-        raise StopError(f"{file.name} cannot be kept for a while: {error.strerror}") from None
+        raise StopError(f"{file.name} cannot be saved for the import: {error.strerror}") from None
     if file.came != file.size:
         raise RejectError(f"{file.name} changed while it was read; choose it again")
 
@@ -166,4 +167,4 @@ def _decoded(body: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=kind)
     except UNREADABLE as error:
-        raise RejectError(f"the page asks for something that this console does not know: {error}") from None
+        raise RejectError(f"invalid import request: {error}") from None

@@ -1,7 +1,9 @@
-"""One file that came with the browser: how it is to be read, and the process that reads or imports it.
+"""An uploaded file, its import options, and the subprocess that previews or imports it.
 
-`file_plan` reads it, and `edgewater import` itself brings it in, so what lands is what the command line lands.
-**Delivery**: as that command's, which goes on where it was interrupted when the same file comes again.
+`import_preview.py` produces the preview. The import runs `edgewater import` itself, so the result is the same as on the
+command line.
+
+Guarantees: as for that command, an interrupted import resumes when the same file is uploaded again.
 """
 
 from __future__ import annotations
@@ -34,23 +36,31 @@ _SHARE = re.compile(r": +(\d+)%, ")
 
 
 class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How a file is to be read; empty: found out."""
+    """The user's choices for reading a file. Empty values are detected automatically."""
 
     device: str = ""
     options: Options = Options()
 
     def arguments(self) -> list[str]:
-        """The same for a command line."""
-        found = [f"--device={self.device}"] if self.device else []
+        """Return the equivalent options of `edgewater import`."""
+        arguments = [f"--device={self.device}"] if self.device else []
         for name, value in msgspec.structs.asdict(self.options).items():
             values = value if isinstance(value, tuple) else (value,)
-            found += [f"--{name.replace('_', '-')}={one}" for one in values if one]
-        return found
+            arguments += [f"--{name.replace('_', '-')}={item}" for item in values if item]
+        return arguments
 
 
 @dataclass(slots=True)
 class BroughtFile:
-    """`state` is coming, reading, read, importing, imported or failed; `said` are words of the command."""
+    """An uploaded file and its progress. The import page receives most of these fields under the same names.
+
+    Attributes:
+        state: "coming" (uploading), "reading" (previewing), "read", "importing", "imported" or "failed".
+        came: the number of bytes received.
+        found: the result of the preview.
+        share: the fraction that has been imported, if known.
+        said: the latest progress, result or error message of the subprocess.
+    """
 
     folder: Path
     name: str
@@ -65,23 +75,23 @@ class BroughtFile:
     _process: subprocess.Popen[str] | None = None
 
     def read(self) -> None:
-        """Find out what is in it. StopError: no process can be started."""
+        """Start the preview process. Raise StopError if it cannot be started."""
         options = msgspec.json.encode(self.wanted.options).decode()
         command = (sys.executable, "-P", "-m", "edgewater_server.console.import_preview", self.name, options)
         self._start("reading", command, self._reading)
 
     def bring(self, directory: Path) -> None:
-        """Import it into the stack in `directory`. StopError: no process can be started."""
+        """Start importing into the stack in `directory`. Raise StopError if the process cannot be started."""
         command = edgewater_command("import", *self._words(), "--dir", directory.absolute())
         self._start("importing", command, self._importing)
 
     def command(self, directory: Path) -> str:
-        """What does the same in a terminal."""
-        elsewhere = [] if str(directory) == _USUAL_DIRECTORY else ["--dir", str(directory)]
-        return shlex.join(["edgewater", "import", *self._words(), *elsewhere])
+        """Return the equivalent shell command."""
+        dir_option = [] if str(directory) == _USUAL_DIRECTORY else ["--dir", str(directory)]
+        return shlex.join(["edgewater", "import", *self._words(), *dir_option])
 
     def stop(self) -> None:
-        """End what is at work."""
+        """Kill the running subprocess, if there is one."""
         if self._process is not None:
             self._process.kill()
 
@@ -101,26 +111,29 @@ class BroughtFile:
                 errors="replace",
             )
         except OSError as error:
-            raise StopError(f"no process can be started: {error.strerror}") from None
-        self._process, self.state, self.share, self.said = process, state, None, ""
+            raise StopError(f"cannot start a process: {error.strerror}") from None
+        self._process = process
+        self.state = state
+        self.share = None
+        self.said = ""
         threading.Thread(target=self._follow, args=(process, work), daemon=True).start()
 
     def _follow(self, process: subprocess.Popen[str], work: Work) -> None:
         with process:
-            new = work(process)
+            updates = work(process)
         if self._process is process:
-            for name, value in new.items():
+            for name, value in updates.items():
                 setattr(self, name, value)
 
     def _reading(self, process: subprocess.Popen[str]) -> dict[str, Any]:
         output, errors = process.communicate()
         try:
-            found = json.loads(output)
+            preview = json.loads(output)
         except ValueError:
-            last = errors.strip().rpartition("\n")[2]
-            found = {"error": f"reading it ended with status {process.returncode}: {last or 'it was killed'}"}
-        said = found.get("error", "")
-        return {"found": found, "said": said, "state": "failed" if said else "read"}
+            last_line = errors.strip().rpartition("\n")[2]
+            preview = {"error": f"the preview exited with status {process.returncode}: {last_line or 'it was killed'}"}
+        error = preview.get("error", "")
+        return {"found": preview, "said": error, "state": "failed" if error else "read"}
 
     def _importing(self, process: subprocess.Popen[str]) -> dict[str, Any]:
         assert process.stdout is not None
@@ -139,4 +152,4 @@ class BroughtFile:
 
 
 Work: TypeAlias = Callable[[subprocess.Popen[str]], dict[str, Any]]
-"""Follows a process until it ends; what is new of the file then."""
+"""A function that reads a subprocess until it exits, and returns new values for the file's fields."""

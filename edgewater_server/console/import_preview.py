@@ -1,9 +1,11 @@
-"""What Edgewater understands of a file that came with the browser: its columns, or what only a person can say.
+"""Preview how an uploaded file would be imported: its columns, or a question that the user must answer first.
 
     python -m edgewater_server.console.import_preview kitchen.csv '{"timezone": "Europe/Berlin"}'    # writes JSON
 
-It reads the whole file, so it is a process of its own: the pages go on, and whatever is in the file ends this one.
-**Bounds**: COLUMNS_SHOWN columns, cells of CHARACTERS_SHOWN; lines that cannot be read are looked for during CHECK_S.
+The preview reads the whole file, so it runs in its own process. The console stays responsive, and a bad file can crash
+only this process.
+
+Limits: COLUMNS_SHOWN columns and CHARACTERS_SHOWN per cell. The search for unreadable lines stops after CHECK_S.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ _PACKED = {".gz", ".bz2", ".xz", ".zip"}
 
 
 def understood(path: Path, options: Options) -> dict[str, Any]:
-    """The `question`, or `columns` with what their first values become. StopError: it cannot be read."""
+    """Return a `question`, or the `columns` with their first values. Raise StopError if the file is unreadable."""
     plan = plan_of(path, options)
     if isinstance(plan, Question):
         answers = [
@@ -56,48 +58,54 @@ def understood(path: Path, options: Options) -> dict[str, Any]:
 
 
 def called(path: Path) -> str:
-    """The device of a file that names none, as `edgewater import` has it."""
+    """Return the default device name for a file without a device column, as `edgewater import` derives it."""
     return (Path(path.stem) if path.suffix.lower() in _PACKED else path).stem
 
 
 def _columns(plan: Plan, path: Path) -> list[dict[str, Any]]:
-    """Each with its name, first value, meaning, and what that value lands as."""
+    """Return the name, meaning, unit and first value of each column, and what that value is imported as."""
     readings = {column.index: column for column in plan.columns}
-    found = []
-    for at, name in enumerate(plan.header[:COLUMNS_SHOWN]):
-        one = readings.get(at)
+    columns = []
+    for index, name in enumerate(plan.header[:COLUMNS_SHOWN]):
+        reading = readings.get(index)
         meaning = (
             "time"
-            if at in plan.time.indexes
+            if index in plan.time.indexes
             else "device"
-            if at == plan.device_index
+            if index == plan.device_index
             else "name"
-            if at == plan.name_index
+            if index == plan.name_index
             else "left out"
-            if one is None
+            if reading is None
             else "value"
             if plan.name_index is not None
             else "reading"
         )
-        known = one.name if one is not None and plan.name_index is None else name or f"column {at + 1}"
-        found.append(
-            {"name": known, "meaning": meaning, "unit": "" if one is None else one.unit, "first": "", "lands": None}
+        label = reading.name if reading is not None and plan.name_index is None else name or f"column {index + 1}"
+        columns.append(
+            {
+                "name": label,
+                "meaning": meaning,
+                "unit": "" if reading is None else reading.unit,
+                "first": "",
+                "lands": None,
+            }
         )
-    open_ones = set(range(len(found)))
+    unsampled = set(range(len(columns)))
     rows = zip(blocks(path, plan.table, Position(), 1), read_batches(plan, path, Position(), 1), strict=False)
     for block, batch in islice(rows, ROWS_LOOKED_AT):
-        for at in list(open_ones):
-            cell = next((cell.strip() for cell in block.columns[at] if cell.strip()), "") if block.lines else ""
+        for index in list(unsampled):
+            cell = next((cell.strip() for cell in block.columns[index] if cell.strip()), "") if block.lines else ""
             if cell:
-                open_ones.discard(at)
-                found[at] |= {"first": _cut(cell), "lands": _landed(found[at], plan, block, batch, cell)}
-        if not open_ones:
+                unsampled.discard(index)
+                columns[index] |= {"first": _cut(cell), "lands": _landed(columns[index], plan, block, batch, cell)}
+        if not unsampled:
             break
-    return found
+    return columns
 
 
 def _landed(column: dict[str, Any], plan: Plan, block: Block, batch: Batch, cell: str) -> Any:
-    """What the cell becomes: a time in Unix seconds, a number or a text; None: nothing."""
+    """Return what a cell is imported as: a time in Unix seconds, a number, a string, or None if it is not imported."""
     parts = [*batch.numbers, *batch.texts]
     if column["meaning"] == "time":
         return next((part.ts_us[0] / 1e6 for part in parts if part.ts_us), None)
@@ -114,13 +122,17 @@ def _landed(column: dict[str, Any], plan: Plan, block: Block, batch: Batch, cell
 
 
 def _unreadable(plan: Plan, path: Path) -> dict[str, Any]:
-    """How many lines cannot be taken, the first of them, and how many rows were looked at."""
-    until_s, count, rows, lines = time.monotonic() + CHECK_S, 0, 0, list[dict[str, Any]]()
+    """Return the number of unreadable lines, the first few of them, and the number of rows that were checked."""
+    until_s = time.monotonic() + CHECK_S
+    count = rows = 0
+    lines: list[dict[str, Any]] = []
     for batch in read_batches(plan, path):
         rows = batch.position.row
         count += len(batch.rejected)
-        for each in batch.rejected[: LINES_SHOWN - len(lines)]:
-            lines.append({"line": each.row, "text": _cut(each.text), "reason": _cut(each.reason)})
+        lines += [
+            {"line": rejected.row, "text": _cut(rejected.text), "reason": _cut(rejected.reason)}
+            for rejected in batch.rejected[: LINES_SHOWN - len(lines)]
+        ]
         if time.monotonic() > until_s:
             break
     return {"count": count, "rows": rows, "lines": lines}
@@ -132,10 +144,10 @@ def _cut(text: str) -> str:
 
 def _main(name: str, options: str) -> None:
     try:
-        found = understood(Path(name), msgspec.json.decode(options, type=Options))
+        preview = understood(Path(name), msgspec.json.decode(options, type=Options))
     except EdgewaterError as error:
-        found = {"error": str(error)}
-    sys.stdout.buffer.write(msgspec.json.encode(found))
+        preview = {"error": str(error)}
+    sys.stdout.buffer.write(msgspec.json.encode(preview))
 
 
 if __name__ == "__main__":

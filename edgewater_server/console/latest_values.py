@@ -1,7 +1,7 @@
-"""The last numbers of many devices at once, for their list.
+"""Query the latest numeric readings of many devices at once, for the device list.
 
-**Bounds**: the newest files with about ROWS_READ_MAX rows together. A reading that may have a newer value in
-another file is left out.
+Limits: only the newest files are read, with about ROWS_READ_MAX rows in total. A reading is left out if an unread file
+may have a newer value.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _LIMITS = Limits(5.0, 250_000_000)
 
 
 def latest_values(snapshot: Snapshot, devices: Sequence[str]) -> dict[str, dict[str, float]]:
-    """Device -> name of a reading -> its last value."""
+    """Return the latest values, by device and then by reading name."""
     if not devices or _TABLE not in snapshot.tables:
         return {}
     files, unread_until = _newest(snapshot.file_list(_TABLE))
@@ -35,11 +35,11 @@ def latest_values(snapshot: Snapshot, devices: Sequence[str]) -> dict[str, dict[
         f"FROM {stored_as(relation)} WHERE device IN (SELECT unnest(?)) "
         "AND last_ts > coalesce(?::TIMESTAMPTZ, '-infinity') GROUP BY ALL ORDER BY ALL"
     )
-    found: dict[str, dict[str, float]] = {}
+    values: dict[str, dict[str, float]] = {}
     for row in run([relation], sql, [list(devices), unread_until], _LIMITS).dicts():
         if row["value"] is not None and math.isfinite(row["value"]):
-            found.setdefault(row["device"], {})[row["name"] or ""] = row["value"]
-    return found
+            values.setdefault(row["device"], {})[row["name"] or ""] = row["value"]
+    return values
 
 
 def _newest(files: pa.Table) -> tuple[pa.Table, datetime | None]:

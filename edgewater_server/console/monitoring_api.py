@@ -1,17 +1,17 @@
-"""The console's addresses for other programs, each a GET:
+"""The console's GET routes for Prometheus and Grafana.
 
-    /metrics                 for Prometheus; ?devices=all with one series for each device
-    /grafana/status          the figures of the first page, in one row
-    /grafana/problems        what needs a look
-    /grafana/devices         as `edgewater devices`
-    /grafana/names           ?device=: what they measure
+    /metrics                 Prometheus metrics; ?devices=all adds series for each device
+    /grafana/status          the key numbers of the overview, as one row
+    /grafana/problems        the current problems
+    /grafana/devices         the list of `edgewater devices`
+    /grafana/names           reading names; ?device=
     /grafana/series          ?device= &name= &from= &to= (Unix milliseconds) &interval= (milliseconds)
     /grafana/query           ?sql=
-    /grafana/dashboard.json  a dashboard to import, which asks all of these
-    /grafana/alerts.yml      alert rules for Prometheus
+    /grafana/dashboard.json  a dashboard that uses these routes, to import into Grafana
+    /grafana/alerts.yml      alerting rules for Prometheus
 
-`device` and `name` may come several times, or as a JSON list, as Grafana writes a variable with several values. What
-asks the lake takes `refresh` (see `grafana.py`).
+`device` and `name` may be repeated, or be a JSON list, which is how Grafana formats a multi-value variable. The routes
+that query the lake accept a `refresh` id (see `grafana.py`).
 """
 
 from __future__ import annotations
@@ -46,13 +46,13 @@ POINTS = 800
 
 
 def monitoring_routes(watch: Watch, devices: KnownDevices, newest: Callable[[], Snapshot]) -> list[Route]:
-    """Starlette runs what they call in threads, since none of it is a coroutine."""
+    """Return the routes. Their handlers are not coroutines, so Starlette runs them in a thread pool."""
     refreshes = Refreshes(newest)
 
     def metrics(request: Request) -> Response:
         document = _document(watch)
-        named = bool(request.query_params.get("devices"))
-        text = metrics_text(document, _disks(document), devices=named)
+        per_device = bool(request.query_params.get("devices"))
+        text = metrics_text(document, _disks(document), devices=per_device)
         return Response(text, media_type="text/plain; version=0.0.4; charset=utf-8")
 
     def series(request: Request) -> Response:
@@ -60,20 +60,20 @@ def monitoring_routes(watch: Watch, devices: KnownDevices, newest: Callable[[], 
         interval_ms = _milliseconds(request, "interval", (end_ms - start_ms) / POINTS)
         points = math.ceil((end_ms - start_ms) / interval_ms) if interval_ms > 0 else POINTS
         snapshot = refreshes.snapshot(request.query_params.get("refresh", ""))
-        asked = _texts(request, "device"), start_ms / 1000, end_ms / 1000, points, _texts(request, "name")
-        return JSONResponse(chart_rows(snapshot, *asked))
+        params = _texts(request, "device"), start_ms / 1000, end_ms / 1000, points, _texts(request, "name")
+        return JSONResponse(chart_rows(snapshot, *params))
 
     def query(request: Request) -> Response:
-        asked = request.query_params
-        if not asked.get("sql"):
-            raise RejectError("a question is sql=SELECT ...")
-        rows = answer_rows(refreshes.snapshot(asked.get("refresh", "")), asked["sql"])
+        params = request.query_params
+        if not params.get("sql"):
+            raise RejectError("the query is missing; add sql=SELECT ...")
+        rows = answer_rows(refreshes.snapshot(params.get("refresh", "")), params["sql"])
         return Response(rows, media_type="application/json")
 
     def overview() -> Mapping[str, Any]:
-        found = watch.overview()
+        summary = watch.overview()
         _document(watch)
-        return found
+        return summary
 
     return [
         Route("/metrics", metrics),
@@ -96,38 +96,38 @@ def _document(watch: Watch) -> dict[str, Any]:
 
 
 def _disks(document: Mapping[str, Any]) -> list[Disk]:
-    """Of the stack's folder and its lake, where that is on a disk."""
-    places = {"stack": document["directory"], "lake": (document["stack"] or {}).get("lake")}
-    found = []
-    for holds, place in places.items():
+    """Return the disk usage of the stack's directory, and of the lake if it is on a local disk."""
+    paths = {"stack": document["directory"], "lake": (document["stack"] or {}).get("lake")}
+    disks = []
+    for holds, path in paths.items():
         with suppress(OSError):
-            if place:
-                usage = shutil.disk_usage(place)
-                found.append(Disk(holds, usage.free, usage.total))
-    return found
+            if path:
+                usage = shutil.disk_usage(path)
+                disks.append(Disk(holds, usage.free, usage.total))
+    return disks
 
 
 def _texts(request: Request, name: str) -> list[str]:
-    """All values of a parameter; a JSON list of texts has several."""
-    found: list[str] = []
+    """Return all non-empty values of a query parameter, expanding JSON lists of strings."""
+    values: list[str] = []
     for text in request.query_params.getlist(name):
         try:
-            several = msgspec.json.decode(text, type=list[str])
+            items = msgspec.json.decode(text, type=list[str])
         except UNREADABLE:
-            several = [text]
-        found += filter(None, several)
-    return found
+            items = [text]
+        values += filter(None, items)
+    return values
 
 
 def _milliseconds(request: Request, name: str, default: float | None = None) -> float:
     text = request.query_params.get(name, "")
-    # Grafana's alerts leave what only its pages know as it is: ${__interval_ms}.
+    # Grafana's alerting does not expand dashboard variables, and sends ${__interval_ms} literally.
     if default is not None and (not text or text.startswith("$")):
         return default
     try:
-        found = float(text)
+        value = float(text)
     except ValueError:
-        found = math.nan
-    if not abs(found) < 1e15:
-        raise RejectError(f"{name}={quoted(text)} is no time in milliseconds")
-    return found
+        value = math.nan
+    if not abs(value) < 1e15:
+        raise RejectError(f"{name}={quoted(text)} is not a time in milliseconds")
+    return value

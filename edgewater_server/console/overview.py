@@ -1,4 +1,4 @@
-"""What the overview says of a stack, made of its status document: what needs a look, and whether rows get through."""
+"""Build the data of the overview page (problems and throughput) from a stack's status document."""
 
 from __future__ import annotations
 
@@ -11,52 +11,55 @@ __all__ = ["needs_of", "overview_of", "rates_of"]
 
 ALARMS_SHOWN = 10
 _OF_READINGS = "readings"
-"""The job that lands rows as they came; other jobs make tables from them."""
+"""The job that writes incoming rows unchanged. Other jobs derive tables from the same rows."""
 
 
 def needs_of(document: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """What `edgewater status` names as problems, worst first: `level`, `title`, `text`, and the `device`, or whether
-    it is a `job`, that it is of."""
-    known = {str(trouble): trouble for trouble in troubles_of(document)}
-    workers = {one["name"] for one in document["workers"]}
-    found = []
+    """Return the problems that `edgewater status` reports, worst first.
+
+    Each has a `level`, `title` and `text`, the `device` that it concerns, and whether it concerns a `job`.
+    """
+    details_by_text = {str(details): details for details in troubles_of(document)}
+    workers = {item["name"] for item in document["workers"]}
+    problems = []
     for problem in document["problems"]:
-        trouble = known.get(problem)
+        details = details_by_text.get(problem)
         title, _, text = problem.partition(": ")
-        device = "" if trouble is None else trouble.device
-        level = "warn" if trouble is not None and trouble.mild else "bad"
-        found.append(
+        device = "" if details is None else details.device
+        level = "warn" if details is not None and details.mild else "bad"
+        problems.append(
             {
                 "level": level,
                 "title": title,
                 "text": text,
                 "device": device,
-                "job": trouble is not None and trouble.part in workers,
+                "job": details is not None and details.part in workers,
             }
         )
-    return sorted(found, key=lambda one: one["level"] != "bad")
+    return sorted(problems, key=lambda item: item["level"] != "bad")
 
 
 def rates_of(document: Mapping[str, Any]) -> tuple[float | None, float | None]:
-    """Rows a second into the log and into the lake; None where nobody says."""
+    """Return the rows per second into the message log and into the lake. A rate is None if no service reports it."""
     return _sum(document["bridges"]), _sum(_landing(document))
 
 
 def _landing(document: Mapping[str, Any]) -> list[dict[str, Any]]:
     workers: list[dict[str, Any]] = document["workers"]
-    return [one for one in workers if one["job"] == _OF_READINGS] or workers
+    return [worker for worker in workers if worker["job"] == _OF_READINGS] or workers
 
 
-def _sum(parts: Iterable[Mapping[str, Any]]) -> float | None:
-    rates = [one["rows_per_s"] for one in parts if one["rows_per_s"] is not None]
+def _sum(services: Iterable[Mapping[str, Any]]) -> float | None:
+    rates = [service["rows_per_s"] for service in services if service["rows_per_s"] is not None]
     return sum(rates) if rates else None
 
 
 def overview_of(document: Mapping[str, Any]) -> dict[str, Any]:
-    """The values of the page, but for times that only who looks again and again knows."""
-    landing, stack = _landing(document), document["stack"] or {}
+    """Return the overview, without the history and start times that `StatusPoller` adds."""
+    workers = _landing(document)
+    stack = document["stack"] or {}
     into_log, into_lake = rates_of(document)
-    fresh = [one["freshness_p50_s"] for one in landing if one["freshness_p50_s"] is not None]
+    freshness = [item["freshness_p50_s"] for item in workers if item["freshness_p50_s"] is not None]
     devices = {name: value for name, value in document["devices"].items() if name != "devices"}
     return {
         "at": document["at"],
@@ -69,13 +72,13 @@ def overview_of(document: Mapping[str, Any]) -> dict[str, Any]:
         "log": {"rows_per_s": into_log},
         "lake": {
             "rows_per_s": into_lake,
-            "behind": sum(one["lag_records"] or 0 for one in landing),
-            "fresh_s": max(fresh) if fresh else None,
+            "behind": sum(item["lag_records"] or 0 for item in workers),
+            "fresh_s": max(freshness) if freshness else None,
             "dead_letters": document["lake"].get("dead_letters"),
         },
         "parts": [
-            {name: one[name] for name in ("name", "state", "detail", "since", "restarts", "memory_bytes")}
-            for one in document["processes"]
+            {name: item[name] for name in ("name", "state", "detail", "since", "restarts", "memory_bytes")}
+            for item in document["processes"]
         ],
         "places": [
             {"name": name, "place": place}

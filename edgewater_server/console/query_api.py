@@ -1,7 +1,8 @@
-"""SQL that somebody asks on a page: the guard is the lake's, and an answer takes only so much.
+"""Run the SQL queries of the console with resource limits. The lake itself restricts what a query may read.
 
-**Bounds**: TIMEOUT_S and MEMORY_BYTES a question, AT_ONCE of them at a time; a page has ROWS_SHOWN rows of cells with
-CELL_CHARACTERS_MAX, and counts up to ROWS_COUNTED_MAX; a download has CSV_ROWS_MAX rows, or is refused.
+Limits: CONCURRENT_QUERIES_MAX queries run at a time, each with TIMEOUT_S and MEMORY_BYTES. The page gets ROWS_SHOWN
+rows with cells of up to CELL_CHARACTERS_MAX, and rows are counted up to ROWS_COUNTED_MAX. A download of more than
+CSV_ROWS_MAX rows is rejected.
 """
 
 from __future__ import annotations
@@ -42,48 +43,53 @@ _places = threading.BoundedSemaphore(AT_ONCE)
 
 @contextmanager
 def answering(snapshot: Snapshot, sql: str) -> Iterator[Answer]:
-    """The answer to a question, batch by batch, within the bounds of time, memory and number."""
+    """Run a query within the limits on time, memory and concurrency, and provide its result as batches."""
     if len(sql) > SQL_CHARACTERS_MAX:
-        raise LimitError("the question's length", len(sql), SQL_CHARACTERS_MAX, "ask it with `edgewater query`")
+        raise LimitError("the query's length", len(sql), SQL_CHARACTERS_MAX, "run it with `edgewater query`")
     if not _places.acquire(timeout=TIMEOUT_S):
-        raise RetryError(f"{AT_ONCE} other questions are being answered; ask again in a moment")
+        raise RetryError(f"{AT_ONCE} other queries are running; try again in a moment")
     try:
-        with snapshot.stream(sql, timeout_s=TIMEOUT_S, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS) as answer:
-            yield answer
+        with snapshot.stream(sql, timeout_s=TIMEOUT_S, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS) as result:
+            yield result
     finally:
         _places.release()
 
 
 def answered(snapshot: Snapshot, sql: str) -> dict[str, Any]:
-    """The first rows, as text, how many there are, and the chart of it."""
-    began_s, kept, rows = time.monotonic(), list[pa.RecordBatch](), 0
-    with answering(snapshot, sql) as answer:
-        chart = AnswerChart(answer.schema)
-        for batch in answer:
+    """Run a query and return its first rows as strings, its row count, and its chart."""
+    started_s = time.monotonic()
+    first_batches: list[pa.RecordBatch] = []
+    rows = 0
+    with answering(snapshot, sql) as result:
+        chart = AnswerChart(result.schema)
+        for batch in result:
             if rows < ROWS_SHOWN:
-                kept.append(batch.slice(0, ROWS_SHOWN - rows))
+                first_batches.append(batch.slice(0, ROWS_SHOWN - rows))
             chart.add(batch)
             rows += batch.num_rows
             if rows > ROWS_COUNTED_MAX:
                 break
-        shown = pa.Table.from_batches(kept, answer.schema)
+        first_rows = pa.Table.from_batches(first_batches, result.schema)
     return {
-        "columns": [{"name": field.name, "number": is_number(field.type)} for field in shown.schema],
-        "rows": [[_cut(cell) for cell in row] for row in cells(shown)],
+        "columns": [{"name": field.name, "number": is_number(field.type)} for field in first_rows.schema],
+        "rows": [[_cut(cell) for cell in row] for row in cells(first_rows)],
         "chart": chart.found(),
         "count": min(rows, ROWS_COUNTED_MAX),
         "more": rows > ROWS_COUNTED_MAX,
-        "seconds": time.monotonic() - began_s,
+        "seconds": time.monotonic() - started_s,
         "transaction": snapshot.transaction,
     }
 
 
 def as_csv(snapshot: Snapshot, sql: str) -> IO[str]:
-    """All rows, in a file that goes when it is closed; text in it is no formula. RejectError: too many."""
+    """Return a temporary CSV file with all rows, which is deleted when it is closed.
+
+    Strings are escaped so that spreadsheets do not run them as formulas. Raise RejectError if there are too many rows.
+    """
     output = tempfile.TemporaryFile("w+", encoding="utf-8", newline="")  # noqa: SIM115 - the caller closes it
     try:
-        with answering(snapshot, sql) as answer:
-            write_csv(answer.schema, _few(answer), output, spreadsheet=True)
+        with answering(snapshot, sql) as result:
+            write_csv(result.schema, _few(result), output, spreadsheet=True)
         output.seek(0)
     except BaseException:
         output.close()
@@ -91,13 +97,13 @@ def as_csv(snapshot: Snapshot, sql: str) -> IO[str]:
     return output
 
 
-def _few(answer: Answer) -> Iterator[pa.RecordBatch]:
+def _few(result: Answer) -> Iterator[pa.RecordBatch]:
     rows = 0
-    for batch in answer:
+    for batch in result:
         rows += batch.num_rows
         if rows > CSV_ROWS_MAX:
             raise RejectError(
-                f"the answer has more than {CSV_ROWS_MAX:,} rows, too many for a download; write it with `edgewater "
+                f"the result has more than {CSV_ROWS_MAX:,} rows, too many for a download; write it with `edgewater "
                 "query --output FILE.csv`, which has no such limit"
             )
         yield batch

@@ -1,6 +1,8 @@
-"""An answer as lines over time, where it has a time and numbers: a plot for each number, a line for each text.
+"""Turn a query result that has a time column and numeric columns into line charts.
 
-**Bounds**: the first ROWS_MAX rows, PLOTS_MAX plots with LINES_MAX lines each.
+Each numeric column becomes a plot, with one line for each combination of values in the string columns.
+
+Limits: the first ROWS_MAX rows, PLOTS_MAX plots, and LINES_MAX lines per plot.
 """
 
 from __future__ import annotations
@@ -20,26 +22,28 @@ PLOTS_MAX = 6
 LINES_MAX = 12
 _KEY_CHARACTERS_MAX = 200
 _ORDER = {"epoch", "seq", "row"}
-"""Numbers that say where a row came from, not what was measured."""
+"""Numeric columns that say where a row came from. They are not measurements, so they are not plotted."""
 
 
 class AnswerChart:
-    """Made from the batches of an answer as they come."""
+    """Builds the chart of a query result incrementally, batch by batch."""
 
     def __init__(self, schema: pa.Schema) -> None:
         times = [
-            at for at, each in enumerate(schema) if pa.types.is_timestamp(each.type) or pa.types.is_date(each.type)
+            index
+            for index, field in enumerate(schema)
+            if pa.types.is_timestamp(field.type) or pa.types.is_date(field.type)
         ]
-        numbers = [at for at, each in enumerate(schema) if is_number(each.type) and each.name not in _ORDER]
-        self._texts = [at for at, each in enumerate(schema) if _is_text(each.type)]
+        numbers = [index for index, field in enumerate(schema) if is_number(field.type) and field.name not in _ORDER]
+        self._texts = [index for index, field in enumerate(schema) if _is_text(field.type)]
         self._time = times[0] if times else None
-        self._numbers = {at: schema.field(at).name for at in numbers[:PLOTS_MAX]}
-        self._lines: dict[int, dict[str, list[tuple[float, float]]]] = {at: {} for at in self._numbers}
+        self._numbers = {index: schema.field(index).name for index in numbers[:PLOTS_MAX]}
+        self._lines: dict[int, dict[str, list[tuple[float, float]]]] = {index: {} for index in self._numbers}
         self._left_out: set[str] = set()
         self._rows = 0
 
     def add(self, batch: pa.RecordBatch) -> None:
-        """Take in some more rows."""
+        """Add a batch of rows, up to ROWS_MAX in total."""
         if self._time is None or not self._numbers or self._rows >= ROWS_MAX:
             return
         batch = batch.slice(0, ROWS_MAX - self._rows)
@@ -47,14 +51,14 @@ class AnswerChart:
         column = batch.column(self._time)
         zone = column.type.tz if pa.types.is_timestamp(column.type) else None
         times_us = column.cast(pa.timestamp("us", zone), safe=False).cast(pa.int64()).to_pylist()
-        texts = [batch.column(at).to_pylist() for at in self._texts]
-        numbers = {at: batch.column(at).to_pylist() for at in self._numbers}
+        texts = [batch.column(index).to_pylist() for index in self._texts]
+        numbers = {index: batch.column(index).to_pylist() for index in self._numbers}
         for row, us in enumerate(times_us):
             if us is None or not TIME_US_MIN <= us <= TIME_US_MAX:
                 continue
             key = " ".join(text[row] or "" for text in texts)[:_KEY_CHARACTERS_MAX]
-            for at, values in numbers.items():
-                lines, value = self._lines[at], values[row]
+            for index, values in numbers.items():
+                lines, value = self._lines[index], values[row]
                 if value is None or not math.isfinite(value):
                     continue
                 if key not in lines and len(lines) == LINES_MAX:
@@ -63,14 +67,14 @@ class AnswerChart:
                 lines.setdefault(key, []).append((us / 1e6, float(value)))
 
     def found(self) -> dict[str, Any]:
-        """`plots`, none where there is nothing to draw, and how many rows and lines they are of."""
+        """Return the `plots` (empty if there is nothing to draw), the number of rows used and of lines left out."""
         plots = [
             {
                 "name": name,
-                "lines": [{"name": key, "points": sorted(points)} for key, points in self._lines[at].items()],
+                "lines": [{"name": key, "points": sorted(points)} for key, points in self._lines[index].items()],
             }
-            for at, name in self._numbers.items()
-            if any(len(points) > 1 for points in self._lines[at].values())
+            for index, name in self._numbers.items()
+            if any(len(points) > 1 for points in self._lines[index].values())
         ]
         return {"plots": plots, "rows": self._rows, "left_out": len(self._left_out)}
 

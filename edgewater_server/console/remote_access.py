@@ -1,10 +1,10 @@
-"""What a console needs that other machines reach: the names that it has there, and a certificate of the stack's CA.
+"""Provide the host names and the TLS certificate of a console that other machines can reach.
 
-    DIR/ca         the CA, which `edgewater up --host` has too
-    DIR/console    the console's key and certificate; browsers and programs may be told to trust `authorities.pem`
+    DIR/ca         the stack's CA, which `edgewater up --host` also uses
+    DIR/console    the console's key and certificate; clients can trust its `authorities.pem`
 
-**Delivery**: what is missing is made anew; connections that come after that have it. **Bounds**: this machine's
-addresses are looked at every LOOK_S.
+Missing files are created. This machine's addresses are checked every REFRESH_INTERVAL_S, and a new certificate applies
+to the connections that are opened after it was issued.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ __all__ = ["ForOthers"]
 
 LOOK_S = 10.0
 _RENEWED_AT = 0.8
-"""`edgewater ca serve` renews at two thirds of a certificate's life; a console may be without one."""
+"""`edgewater ca serve` renews at two thirds of a certificate's lifetime. This is the fallback if it is not running."""
 
 
 class ForOthers:
-    """Of the stack in `directory`, whose console listens at `host`."""
+    """Maintains the certificate of the console that serves the stack in `directory` and listens on `host`."""
 
     def __init__(self, directory: Path, host: str) -> None:
         if not (directory / "ca" / DATABASE).exists():
@@ -41,24 +41,24 @@ class ForOthers:
         self._host = host
         self._look_at_s = 0.0
         self.names: list[str] = []
-        """The best one first."""
+        """The host names and addresses in the certificate, the preferred one first."""
         self.look()
 
     def look(self) -> None:
-        """Have names and certificate follow this machine's addresses."""
+        """Issue a new certificate if this machine's addresses have changed or the certificate is about to expire."""
         if time.monotonic() < self._look_at_s:
             return
         self._look_at_s = time.monotonic() + LOOK_S
         url = self._authority.store.setting("url")
-        named = [host_and_port(url)[0]] if url else []
-        names = list(dict.fromkeys(checked_hosts([*addresses(self._host), *machine_names(), *named, *HERE])))
+        configured = [host_and_port(url)[0]] if url else []
+        names = list(dict.fromkeys(checked_hosts([*addresses(self._host), *machine_names(), *configured, *HERE])))
         folders = Folders(self._authority)
         if folders.hosts(self._folder) != names or holder_of(self._folder).at(_RENEWED_AT) < time.time():
             folders.issue("service:console", names, self._folder, "", int(time.time()))
         self.names = names
 
     def context(self) -> ssl.SSLContext:
-        """For clients without certificates: people sign in."""
-        found = server_context(self._folder)
-        found.verify_mode = ssl.CERT_NONE
-        return found
+        """Return a server context that requests no client certificate, because users sign in with a password."""
+        context = server_context(self._folder)
+        context.verify_mode = ssl.CERT_NONE
+        return context

@@ -1,8 +1,8 @@
-"""What stands before every page of the console: who may ask, and what a page may load.
+"""Protect the console against DNS rebinding and cross-site requests, and add security headers to its responses.
 
-Listening on 127.0.0.1 keeps other machines out, not the pages of other sites in a browser of this one. So the request
-must name this machine (a foreign name that points here does not), and data goes to the console's own pages only. Who is
-signed in, and what that allows, is in `access.py`.
+Listening on 127.0.0.1 keeps other machines out, but not the pages of other sites in a local browser. So the Host header
+must name this machine (a foreign name that resolves to it is rejected), and data is served only to the console's own
+pages. Sign-in and roles are handled in `auth.py`.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ _OWN = {"", "none", "same-origin"}
 
 
 def refusal(method: str, path: str, headers: Iterable[tuple[bytes, bytes]], names: Collection[str] = HERE) -> str:
-    """Why a request to a console with these names is not answered; nothing when it is."""
-    found: dict[str, list[str]] = {}
+    """Return the reason to reject a request, or "" if it is acceptable. `names` are the allowed Host names."""
+    values: dict[str, list[str]] = {}
     for name, value in headers:
-        found.setdefault(name.decode("latin-1").lower(), []).append(value.decode("latin-1"))
-    hosts = found.get("host", [])
+        values.setdefault(name.decode("latin-1").lower(), []).append(value.decode("latin-1"))
+    hosts = values.get("host", [])
     if len(hosts) != 1 or _name(hosts[0]) not in names:
-        known = "http://127.0.0.1 and http://localhost" if names == HERE else ", ".join(names)
-        return f"this console answers at {known} only; open it by one of these names"
-    origin = found.get("origin", [""])[0]
-    foreign = found.get("sec-fetch-site", [""])[0] not in _OWN or (origin and origin.partition("://")[2] != hosts[0])
+        allowed = "http://127.0.0.1 and http://localhost" if names == HERE else ", ".join(names)
+        return f"this console only accepts requests for {allowed}; use one of these addresses"
+    origin = values.get("origin", [""])[0]
+    foreign = values.get("sec-fetch-site", [""])[0] not in _OWN or (origin and origin.partition("://")[2] != hosts[0])
     if foreign and (path.startswith(_DATA) or method != "GET"):
-        return "data goes to the console's own pages only"
+        return "cross-site requests are not allowed"
     return ""
 
 
@@ -52,7 +52,10 @@ def _name(host: str) -> str | None:
 
 
 class Guard:
-    """`app` behind the checks, with HEADERS on every answer; open to this machine until it is told otherwise."""
+    """Checks each request before it reaches `app`, and adds HEADERS to each response.
+
+    It allows any request from this machine until `names` and `access` are replaced.
+    """
 
     def __init__(self, app: App) -> None:
         self._app = app
@@ -60,20 +63,20 @@ class Guard:
         self.access = Access()
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
-        """As ASGI has it."""
+        """Handle one ASGI request."""
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
 
-        async def guarded(message: Message) -> None:
+        async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                own = [(name.encode(), value.encode()) for name, value in HEADERS.items()]
-                message["headers"] = [*message.get("headers", ()), *own]
+                security_headers = [(name.encode(), value.encode()) for name, value in HEADERS.items()]
+                message["headers"] = [*message.get("headers", ()), *security_headers]
             await send(message)
 
-        if why := refusal(scope["method"], scope["path"], scope["headers"], self.names):
+        if reason := refusal(scope["method"], scope["path"], scope["headers"], self.names):
             plain = [(b"content-type", b"text/plain; charset=utf-8")]
-            await guarded({"type": "http.response.start", "status": 403, "headers": plain})
-            await guarded({"type": "http.response.body", "body": f"{why}\n".encode()})
+            await send_with_headers({"type": "http.response.start", "status": 403, "headers": plain})
+            await send_with_headers({"type": "http.response.body", "body": f"{reason}\n".encode()})
             return
-        await self.access(self._app, scope, receive, guarded)
+        await self.access(self._app, scope, receive, send_with_headers)

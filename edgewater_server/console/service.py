@@ -1,9 +1,10 @@
-"""The console's process: `edgewater console`, until SIGTERM or SIGINT, alone or as a part of `edgewater up`.
+"""Run the console's server until SIGTERM or SIGINT, on its own or as a service of `edgewater up`.
 
-Until somebody can sign in it listens on this machine alone, whatever `host` says.
+As long as there is no user, it listens only on this machine, whatever `host` says.
 
-**Delivery**: reads, and keeps nothing. **Bounds**: it takes the processor that rows leave, and when memory gets
-short, the system ends it before those that they need.
+Guarantees: the console has no state of its own to lose.
+
+Limits: it runs at a low CPU priority, and the out-of-memory killer picks it before the services that carry rows.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ _END_S = 2
 
 
 def run(directory: Path, host: str, port: int, run_dir: Path | None, ready: Callable[[str], None]) -> int:
-    """Serve in the foreground; `ready` is told the address. StopError: no port, or no reading of the users."""
+    """Serve in the foreground and return the exit code. `ready` is called with the console's URL.
+
+    Raise StopError if the port cannot be bound or the users file cannot be read.
+    """
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(_FIRST_TO_GO)
     _give_way()
@@ -46,7 +50,7 @@ def run(directory: Path, host: str, port: int, run_dir: Path | None, ready: Call
 
 def _give_way() -> None:
     os.nice(_NICE)
-    # Linux shares the processors among sessions first, and each part of `edgewater up` has one of its own.
+    # Linux divides CPU time among sessions first (autogroups), and each service of `edgewater up` has its own session.
     if os.getsid(0) == os.getpid():
         with contextlib.suppress(OSError):
             Path("/proc/self/autogroup").write_text(str(_NICE))
@@ -55,35 +59,35 @@ def _give_way() -> None:
 async def _serve(
     directory: Path, host: str, listener: socket.socket, run_dir: Path | None, ready: Callable[[str], None]
 ) -> int:
-    watch = Watch(directory)
-    console = Console(watch)
+    poller = Watch(directory)
+    console = Console(poller)
     console.app.names = HERE if host in HERE else (*HERE, host)
     console.app.access = Access(Users(directory), elsewhere=not is_loopback(host))
-    others = tls = None
+    remote = tls = None
     if not is_loopback(host):
         from .remote_access import ForOthers
 
-        others = ForOthers(directory, host)
-        tls, console.app.names = others.context(), others.names
+        remote = ForOthers(directory, host)
+        tls, console.app.names = remote.context(), remote.names
     server = WebServer(console.app, tls, _END_S)
 
-    def end() -> None:
+    def stop() -> None:
         console.ending.set()
         server.should_exit = True
 
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, end)
+        loop.add_signal_handler(number, stop)
     serving = asyncio.create_task(server.serve([listener]))
     port = listener.getsockname()[1]
     status = StatusFile(run_dir, "console")
-    ready(f"https://{host_port(others.names[0], port)}" if others else f"http://{host_port(client_host(host), port)}")
+    ready(f"https://{host_port(remote.names[0], port)}" if remote else f"http://{host_port(client_host(host), port)}")
     while not serving.done():
         status.write(host=host, port=port)
-        await asyncio.to_thread(watch.look)
-        if others is not None:
-            await asyncio.to_thread(others.look)
-            console.app.names = others.names
+        await asyncio.to_thread(poller.look)
+        if remote is not None:
+            await asyncio.to_thread(remote.look)
+            console.app.names = remote.names
         await asyncio.wait([serving], timeout=LOOK_S)
     await serving
     return 0

@@ -1,10 +1,12 @@
-"""Who is signed in to the console. Pure: time comes as an argument, in seconds of any clock that does not go back.
+"""Keep the console's sessions in memory. The caller passes the time, in seconds of any monotonic clock.
 
-A session holds the user as it was when it began, and is over as soon as that one is another: with a new password, a new
-role, or none any more.
+A session stores the user record from the time of sign-in. It ends as soon as that record changes: with a new password,
+a new role, or the user's removal.
 
-**Delivery**: forgotten with the process; people sign in anew. **Bounds**: EACH_MAX sessions a user, the one unused for
-longest goes first; a session ends UNUSED_S after its last use, and after LIFE_S.
+Guarantees: sessions are not persisted, so users sign in again after a restart.
+
+Limits: a user has at most SESSIONS_PER_USER_MAX sessions, and the least recently used one is dropped first. A session
+expires IDLE_TIMEOUT_S after its last use, or LIFETIME_S after its start.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ LIFE_S = 30 * 24 * 3600.0
 
 @dataclass(slots=True)
 class Session:
-    """Of one browser, or one program."""
+    """The session of one browser or program."""
 
     name: str
     user: User
@@ -31,40 +33,40 @@ class Session:
     used_s: float
 
     def over(self, users: Mapping[str, User], now_s: float) -> bool:
-        """Whether it has ended."""
-        old = now_s >= min(self.used_s + UNUSED_S, self.began_s + LIFE_S)
-        return old or users.get(self.name) != self.user
+        """Return True if the session has timed out, or its user has changed."""
+        timed_out = now_s >= min(self.used_s + UNUSED_S, self.began_s + LIFE_S)
+        return timed_out or users.get(self.name) != self.user
 
 
 class Sessions:
-    """By their secret tokens."""
+    """The active sessions, keyed by their secret tokens."""
 
     def __init__(self) -> None:
         self._sessions: dict[str, Session] = {}
 
     def begin(self, token: str, name: str, users: Mapping[str, User], now_s: float) -> Session:
-        """Of `name`, one of `users`."""
-        kept = {key: one for key, one in self._sessions.items() if not one.over(users, now_s)}
-        own = sorted((one.used_s, key) for key, one in kept.items() if one.name == name)
-        for _, key in own[: len(own) + 1 - EACH_MAX] if len(own) >= EACH_MAX else ():
-            del kept[key]
-        self._sessions = kept
-        kept[token] = found = Session(name, users[name], now_s, now_s)
-        return found
+        """Start a session for the user `name`, and drop expired and surplus sessions."""
+        active = {key: other for key, other in self._sessions.items() if not other.over(users, now_s)}
+        user_sessions = sorted((other.used_s, key) for key, other in active.items() if other.name == name)
+        for _, key in user_sessions[: len(user_sessions) + 1 - EACH_MAX] if len(user_sessions) >= EACH_MAX else ():
+            del active[key]
+        self._sessions = active
+        active[token] = session = Session(name, users[name], now_s, now_s)
+        return session
 
     def find(self, token: str, users: Mapping[str, User], now_s: float) -> Session | None:
-        """The one with this token, used now."""
-        found = self._sessions.get(token)
-        if found is None:
+        """Return the valid session for `token` and mark it as used, or return None."""
+        session = self._sessions.get(token)
+        if session is None:
             return None
-        if found.over(users, now_s):
+        if session.over(users, now_s):
             del self._sessions[token]
             return None
-        found.used_s = now_s
-        return found
+        session.used_s = now_s
+        return session
 
     def end(self, token: str) -> None:
-        """Sign out."""
+        """Remove a session, if it exists."""
         self._sessions.pop(token, None)
 
     def __len__(self) -> int:

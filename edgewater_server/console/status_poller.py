@@ -1,7 +1,9 @@
-"""Looks at a stack again and again: rates, since when something is wrong, and the last half hour.
+"""Poll a stack's status files, to derive rates, the start time of each problem, and half an hour of history.
 
-**Delivery**: hints, from the parts' status files. **Bounds**: PAST_MAX rates; troubles as `troubles_of` has them. The
-lake is looked at only while somebody watches, since its libraries take memory.
+The values are informational, because they come from the services' status files.
+
+Limits: the history has HISTORY_POINTS_MAX points. The lake is read only while someone has the overview open, because
+its libraries take a lot of memory.
 """
 
 from __future__ import annotations
@@ -29,7 +31,10 @@ WATCHED_S = 10.0
 
 
 class Watch:
-    """Of the stack in `directory`. `look` is called every LOOK_S by one thread, the rest by any."""
+    """Holds the latest status of the stack in `directory`.
+
+    One thread calls `poll()` every POLL_INTERVAL_S. Any thread may call the other methods.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -44,10 +49,10 @@ class Watch:
         self._lock = threading.Lock()
 
     def look(self) -> None:
-        """Once more."""
+        """Read the status files, and update the status document and the overview."""
         with self._lock:
             try:
-                now = look(self.directory, self._lake_figures)
+                sample = look(self.directory, self._lake_figures)
             except StopError as error:
                 self._document = {}
                 self._overview = {
@@ -57,16 +62,17 @@ class Watch:
                     "nothing": str(error),
                 }
                 return
-            document = observe(now, self._looks[0] if self._looks else None)
-            self._looks.append(now)
-            if now.at_s >= self._past_at_s + PAST_S:
-                self._past_at_s = now.at_s
+            document = observe(sample, self._looks[0] if self._looks else None)
+            self._looks.append(sample)
+            if sample.at_s >= self._past_at_s + PAST_S:
+                self._past_at_s = sample.at_s
                 self._past.append(rates_of(document))
             overview = overview_of(document)
-            self._date(overview["needs"], now.at_s)
+            self._date(overview["needs"], sample.at_s)
             overview["log"]["past"] = [log for log, _ in self._past]
             overview["lake"]["past"] = [lake for _, lake in self._past]
-            self._document, self._overview = document, overview
+            self._document = document
+            self._overview = overview
 
     def _lake_figures(self) -> dict[str, Any]:
         if time.monotonic() > self._watched_s + WATCHED_S:
@@ -75,22 +81,25 @@ class Watch:
             self._lake = LakeFigures(lake_of(self.directory, look(self.directory, dict)))
         return self._lake()
 
-    def _date(self, needs: list[dict[str, Any]], now_s: float) -> None:
-        """Since when each is there; None for what was there before we looked."""
-        first, known = self._since is None, self._since or {}
-        self._since = {one["title"]: known.get(one["title"], None if first else now_s) for one in needs}
-        for one in needs:
-            one["since"] = self._since[one["title"]]
+    def _date(self, problems: list[dict[str, Any]], now_s: float) -> None:
+        """Set `since` on each problem to when it was first seen, or to None if it existed at the first poll."""
+        is_first_poll = self._since is None
+        previous = self._since or {}
+        self._since = {
+            problem["title"]: previous.get(problem["title"], None if is_first_poll else now_s) for problem in problems
+        }
+        for problem in problems:
+            problem["since"] = self._since[problem["title"]]
 
     def overview(self) -> dict[str, Any]:
-        """What the overview shows now."""
+        """Return the latest overview, and note that someone is viewing it."""
         self._watched_s = time.monotonic()
         if not self._overview:
             self.look()
         return self._overview
 
     def document(self) -> dict[str, Any]:
-        """The last status document; empty where no stack was ever started."""
+        """Return the latest status document. It is empty if no stack was ever started in the directory."""
         if not self._overview:
             self.look()
         return self._document

@@ -1,7 +1,7 @@
-"""Where a file lies that came with the browser: for a while in the stack's own directory, never longer than needed.
+"""Provide temporary folders for uploaded files inside the stack's directory.
 
-**Bounds**: FILES_MAX files of BYTES_MAX each, and BYTES_LEFT of the disk stay free. What a killed console has left is
-removed by the next one.
+Limits: FILES_MAX files of BYTES_MAX each, and FREE_BYTES_MIN of the disk must stay free. The files that a killed
+console has left behind are deleted when the next one starts.
 """
 
 from __future__ import annotations
@@ -25,38 +25,42 @@ _NAME_BYTES_MAX = 255
 
 
 class Uploads:
-    """Folders for a file each, in `directory`/uploads."""
+    """Creates one folder per uploaded file, below `directory`/uploads."""
 
     def __init__(self, directory: Path) -> None:
         self._root = directory / "uploads"
         self._own: Path | None = None
-        for left in self._root.glob("*"):
-            _remove_unused(left)
+        for leftover in self._root.glob("*"):
+            _remove_unused(leftover)
 
-    def place(self, name: str, size: int, coming: int = 0) -> Path:
-        """An empty folder for a file of this name and size, where `coming` bytes of others are still on their way.
-        RejectError: no file is called so, or it is too large; StopError: the disk has no room."""
+    def place(self, name: str, size: int, pending_bytes: int = 0) -> Path:
+        """Return an empty folder for a file. `pending_bytes` is the space that other running uploads still need.
+
+        Raises:
+            RejectError: the name is invalid, or the file is too large.
+            StopError: the disk is too full, or the folder cannot be created.
+        """
         if name in ("", ".", "..") or "/" in name or "\0" in name or len(name.encode()) > _NAME_BYTES_MAX:
-            raise RejectError(f"{quoted(name)} is no name of a file")
+            raise RejectError(f"{quoted(name)} is not a valid file name")
         if size > BYTES_MAX:
             raise RejectError(
-                f"the file has {size / 1e6:,.0f} MB, and a browser may bring {BYTES_MAX / 1e6:,.0f} MB; take "
+                f"the file has {size / 1e6:,.0f} MB, and the upload limit is {BYTES_MAX / 1e6:,.0f} MB; use "
                 "`edgewater import`, which has no such limit"
             )
         try:
-            own = self._folder()
-            free = shutil.disk_usage(own).free - BYTES_LEFT - coming
+            parent = self._folder()
+            free = shutil.disk_usage(parent).free - BYTES_LEFT - pending_bytes
             if size > free:
                 raise StopError(
                     f"the file has {size / 1e6:,.0f} MB, and the disk of {self._root.parent} has room for "
-                    f"{max(0, free) / 1e6:,.0f} MB; bring it with `edgewater import`, which needs no copy"
+                    f"{max(0, free) / 1e6:,.0f} MB; use `edgewater import`, which needs no copy"
                 )
-            return Path(tempfile.mkdtemp(dir=own))
+            return Path(tempfile.mkdtemp(dir=parent))
         except OSError as error:
             raise StopError(f"the folder {self._root} cannot be used: {error.strerror}") from None
 
     def _folder(self) -> Path:
-        """This process's; others see that it is used by its lock."""
+        """Return this process's folder. Its lock tells other consoles that it is in use."""
         if self._own is None:
             make_folder(self._root)
             self._own = Path(tempfile.mkdtemp(dir=self._root))

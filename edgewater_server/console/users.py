@@ -1,11 +1,13 @@
-"""Who signs in to the console: names, roles and hashes of passwords, in one file of the stack's directory.
+"""Store the console's users (name, role and password hash) in the file `console-users` of the stack's directory.
 
-    anna change scrypt$SALT$HASH       a line of `console-users` for each
+    anna change scrypt$SALT$HASH
 
-People choose these passwords, so a hash takes five times as long as that of a random one (`sensor_passwords.py`).
+The stored roles are `look` (viewer) and `change` (editor). Users choose these passwords themselves, so hashing is five
+times as expensive as for the random passwords in `ca/sensor_passwords.py`.
 
-**Delivery**: the file is replaced as a whole; a console that runs reads it anew at the next request. **Bounds**:
-USERS_MAX users; a check takes 16 MiB, and half a second of a small processor.
+Guarantees: the file is replaced atomically, and a running console reloads it at the next request.
+
+Limits: USERS_MAX users. Verifying a password takes 16 MiB, and half a second on a small CPU.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ log = logging.getLogger("edgewater.console")
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """What somebody may do, and the hash of the password."""
+    """A user's role and password hash."""
 
     role: str
     scrypt: str
@@ -50,7 +52,7 @@ _NOBODY = User("", f"scrypt${base64.b64encode(bytes(_SALT_BYTES)).decode()}$")
 
 
 def has_users(directory: Path) -> bool:
-    """Whether anybody can sign in."""
+    """Return True if at least one user exists."""
     try:
         return (directory / FILE).stat().st_size > 0
     except OSError:
@@ -58,7 +60,7 @@ def has_users(directory: Path) -> bool:
 
 
 def read_users(directory: Path) -> dict[str, User]:
-    """By name; none where there is no file. StopError for a file that is none of ours."""
+    """Return the users by name (none if there is no file). Raise StopError if the file is unreadable or malformed."""
     file = directory / FILE
     try:
         lines = file.read_text("utf-8").splitlines()
@@ -66,24 +68,28 @@ def read_users(directory: Path) -> dict[str, User]:
         return {}
     except (OSError, UnicodeDecodeError) as error:
         raise StopError(f"{file} cannot be read: {error}") from None
-    found = {}
+    users = {}
     for number, line in enumerate(lines, 1):
-        parts = line.split(" ")
-        if len(parts) != 3 or parts[1] not in ROLES or parts[2].count("$") != 2:
-            raise StopError(f"{file}:{number} is no user; remove the line, then `edgewater console password NAME`")
-        found[parts[0]] = User(parts[1], parts[2])
-    return found
+        fields = line.split(" ")
+        if len(fields) != 3 or fields[1] not in ROLES or fields[2].count("$") != 2:
+            raise StopError(
+                f"{file}:{number} is malformed; remove the line, then run `edgewater console password NAME`"
+            )
+        users[fields[0]] = User(fields[1], fields[2])
+    return users
 
 
 def set_password(directory: Path, name: str, password: str, role: str = "") -> User:
-    """A new user, or a new password; without `role` it stays what it was, `change` for a new one. RejectError for a
-    name or password that cannot be."""
+    """Add a user or change a password. Raise RejectError if the name or the password is invalid.
+
+    Without `role`, an existing user keeps the role, and a new user becomes an editor (`change`).
+    """
     if _NAME.match(name) is None:
-        raise RejectError(f"{quoted(name)} is no name; use up to 64 letters without accents, digits, and _ . @ + -")
+        raise RejectError(f"invalid user name {quoted(name)}: use up to 64 ASCII letters, digits, and _ . @ + -")
     if not PASSWORD_CHARACTERS_MIN <= len(password) <= PASSWORD_CHARACTERS_MAX or not password.isprintable():
         raise RejectError(
-            f"a password has {PASSWORD_CHARACTERS_MIN} to {PASSWORD_CHARACTERS_MAX} characters on one line; three "
-            "words that do not belong together are a good one"
+            f"a password must have {PASSWORD_CHARACTERS_MIN} to {PASSWORD_CHARACTERS_MAX} characters on one line; "
+            "three unrelated words make a good one"
         )
     users = read_users(directory)
     if name not in users and len(users) >= USERS_MAX:
@@ -95,54 +101,57 @@ def set_password(directory: Path, name: str, password: str, role: str = "") -> U
 
 
 def remove_user(directory: Path, name: str) -> None:
-    """RejectError names those that there are."""
+    """Remove a user. Raise RejectError, with the existing names, if there is no such user."""
     users = read_users(directory)
     if users.pop(name, None) is None:
-        raise RejectError(f"{quoted(name)} cannot sign in here; these can: {', '.join(sorted(users)) or 'nobody'}")
+        raise RejectError(f"there is no user {quoted(name)}; existing users: {', '.join(sorted(users)) or 'none'}")
     _write(directory, users)
 
 
 def _write(directory: Path, users: Mapping[str, User]) -> None:
-    text = "".join(f"{name} {one.role} {one.scrypt}\n" for name, one in sorted(users.items()))
+    text = "".join(f"{name} {user.role} {user.scrypt}\n" for name, user in sorted(users.items()))
     replace_file(directory / FILE, text, private=True)
 
 
 def fits(password: str, user: User | None) -> bool:
-    """Whether it is the user's; for nobody the answer takes as long."""
+    """Return True if `password` is correct for `user`.
+
+    An unknown user (None) is checked against a dummy hash, so the response time does not reveal who has an account.
+    """
     salt = base64.b64decode((user or _NOBODY).scrypt.split("$")[1])
     return hmac.compare_digest(_scrypt(password, salt), (user or _NOBODY).scrypt)
 
 
 def _scrypt(password: str, salt: bytes) -> str:
-    # The same letters come composed from one keyboard and in two parts from another.
+    # Some keyboards send an accented letter as one code point, and others as two.
     text = unicodedata.normalize("NFKC", password).encode("utf-8", "surrogatepass")
-    found = hashlib.scrypt(text, salt=salt, **_COST, dklen=32)
-    return f"scrypt${base64.b64encode(salt).decode()}${base64.b64encode(found).decode()}"
+    digest = hashlib.scrypt(text, salt=salt, **_COST, dklen=32)
+    return f"scrypt${base64.b64encode(salt).decode()}${base64.b64encode(digest).decode()}"
 
 
 class Users:
-    """Those of a directory as they are now; without one there are none."""
+    """The users of `directory`, reloaded when their file changes. Without a directory there are no users."""
 
     def __init__(self, directory: Path | None = None) -> None:
-        """StopError as `read_users`: who cannot be told apart must not come in."""
+        """Raise StopError if the file is unreadable or malformed, so that the console does not start unprotected."""
         self._directory = directory
         self._stamp = self._stamped()
         self._found = {} if directory is None else read_users(directory)
 
     def _stamped(self) -> tuple[int, int] | None:
         try:
-            found = None if self._directory is None else (self._directory / FILE).stat()
+            status = None if self._directory is None else (self._directory / FILE).stat()
         except OSError:
             return None
-        return None if found is None else (found.st_ino, found.st_mtime_ns)
+        return None if status is None else (status.st_ino, status.st_mtime_ns)
 
     def now(self) -> Mapping[str, User]:
-        """By name."""
+        """Return the users by name. If the file has become invalid, return the last valid version."""
         stamp = self._stamped()
         if self._directory is not None and stamp != self._stamp:
             self._stamp = stamp
             try:
                 self._found = read_users(self._directory)
             except StopError as error:
-                log.error("the former users stay: %s", error)
+                log.error("the previous users stay active: %s", error)
         return self._found

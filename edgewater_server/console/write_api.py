@@ -1,4 +1,4 @@
-"""What people change in the console, but for imports: the register, and who has an alarm."""
+"""Apply changes made in the console: acknowledge or mute an alarm, or edit the device registry."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ class _Asked(msgspec.Struct):
     values: dict[str, str] = {}
 
 
-def make_change(directory: Path, what: str, body: bytes, user: str) -> None:
-    """`confirm`, `mute` or `register`, as the JSON in `body` says. RejectError."""
+def make_change(directory: Path, action: str, body: bytes, user: str) -> None:
+    """Apply "confirm", "mute" or "register" with the JSON in `body`. Raise RejectError if that is invalid."""
     try:
-        asked = msgspec.json.decode(body, type=_Asked)
+        request = msgspec.json.decode(body, type=_Asked)
     except UNREADABLE as error:
-        raise RejectError(f"this is no change: {error}") from None
+        raise RejectError(f"invalid change request: {error}") from None
     with opened_lake(directory) as lake:
-        if what == "confirm":
-            confirm(lake, asked.alarm, user)
-        elif what == "mute":
-            mute(lake, asked.alarm, _MUTED_S)
-        elif asked.device:
-            change(lake, {asked.device: asked.values}, datetime.now(UTC))
+        if action == "confirm":
+            confirm(lake, request.alarm, user)
+        elif action == "mute":
+            mute(lake, request.alarm, _MUTED_S)
+        elif request.device:
+            change(lake, {request.device: request.values}, datetime.now(UTC))
         else:
             raise RejectError("the change names no device")

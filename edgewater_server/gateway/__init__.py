@@ -1,1 +1,1 @@
-"""The gateway: HTTP in, MQTT to a device that serves the function, HTTP out."""
+"""The gateway, which forwards HTTP requests over MQTT to functions on devices and returns their responses."""

@@ -1,9 +1,12 @@
-"""The gateway's HTTP side, an ASGI app.
+"""The gateway's HTTP interface, as an ASGI app.
 
-    /f/NAME/...   /d/DEVICE/f/NAME/...   /site/SITE/f/NAME/...   a call
-    /calls/ID                                                    the caller's own calls of that trace
+    /f/NAME/...             call a function on any device
+    /d/DEVICE/f/NAME/...    call it on one device
+    /site/SITE/f/NAME/...   call it on any device of a site
+    /calls/ID               list the caller's own calls with that trace id
 
-**Bounds**: `calls_max` at once, bodies and heads as `edgewater/protocol/call_messages.py` says, KEPT_MAX ended calls.
+Limits: `calls_max` concurrent calls, and a history of HISTORY_MAX finished calls. The size limits of headers and bodies
+are in `edgewater/protocol/call_messages.py`.
 """
 
 from __future__ import annotations
@@ -40,15 +43,15 @@ _OWN = re.compile(r"(?i)expect|content-length|date|edgewater-.*")
 """Headers that the gateway handles or sets itself."""
 _NAME, _VALUE = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII), re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 _CONSOLE = re.compile(r"\s*edgewater-\d")
-"""Cookies know no ports: the console's come here too, and are not for devices."""
+"""Cookies are shared across ports, so browsers send the console's cookies here too. Devices must not get them."""
 
 
 class _RefusedError(Exception):
-    """With a status, and why."""
+    """The gateway rejects a request. The arguments are the HTTP status and the reason."""
 
 
 class Gateway:
-    """With `certificates`, a caller is who its certificate says; without, it is on this machine."""
+    """The ASGI app. With `certificates`, callers are identified by client certificate. Without, they must be local."""
 
     def __init__(self, router: Router, sites: Sites, calls_max: int, *, certificates: bool) -> None:
         self._router = router
@@ -63,30 +66,30 @@ class Gateway:
     async def __call__(
         self, scope: _Message, receive: Callable[[], Awaitable[_Message]], send: Callable[[_Message], Awaitable[None]]
     ) -> None:
-        """As ASGI has it."""
-        began_s = time.monotonic()
+        """Handle one HTTP request."""
+        started_s = time.monotonic()
         headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in scope["headers"]]
-        traced = _TRACEPARENT.fullmatch(combine_headers(headers).get("traceparent", ""))
-        trace = traced[1] if traced else secrets.token_hex(16)
+        traceparent = _TRACEPARENT.fullmatch(combine_headers(headers).get("traceparent", ""))
+        trace = traceparent[1] if traceparent else secrets.token_hex(16)
         caller = (scope["state"]["certificate"] or "") if self._certificates else LOCAL
         route: list[tuple[str, str, float]] = []
         self._under_way += 1
         try:
             self._check(headers)
             if scope["path"].startswith("/calls/"):
-                wanted = scope["path"].removeprefix("/calls/"), caller
-                reply = json_reply("", [one for one in self.ended if (one["id"], one["caller"]) == wanted])
+                key = scope["path"].removeprefix("/calls/"), caller
+                reply = json_reply("", [call for call in self.ended if (call["id"], call["caller"]) == key])
             else:
-                wish = _wish(scope, headers, caller, self.rules)
-                route = wish.route
-                await self._complete(wish, trace, receive)
-                reply = await self._router.call(wish)
+                request = _wish(scope, headers, caller, self.rules)
+                route = request.route
+                await self._complete(request, trace, receive)
+                reply = await self._router.call(request)
         except _RefusedError as refusal:
             reply = failure("", "refused", *refusal.args)
         except RejectError as error:
             reply = failure("", "refused", 400, str(error))
         except asyncio.CancelledError:
-            reply = failure("", "unknown", 502, "the gateway ends; the call may have run")
+            reply = failure("", "unknown", 502, "the gateway is shutting down; the call may have run")
         finally:
             self._under_way -= 1
         if _ROUTE.match(scope["path"]):
@@ -100,10 +103,10 @@ class Gateway:
                     "outcome": reply.outcome,
                     "status": reply.status,
                     "route": route,
-                    "ms": round(1e3 * (time.monotonic() - began_s), 1),
+                    "ms": round(1e3 * (time.monotonic() - started_s), 1),
                 }
             )
-        device = next((name for name, end, _ in reversed(route) if end.startswith(reply.outcome)), "")
+        device = next((name for name, outcome, _ in reversed(route) if outcome.startswith(reply.outcome)), "")
         head = _head(reply, scope["method"], trace, device)
         await send({"type": "http.response.start", "status": reply.status, "headers": head})
         await send({"type": "http.response.body", "body": b"" if reply.status in (204, 304) else reply.body})
@@ -113,70 +116,74 @@ class Gateway:
             raise _RefusedError(400, "the request has more than one Host header; send exactly one")
         headers = combine_headers(lines)
         if self._under_way > self._calls_max:
-            raise _RefusedError(429, f"calls_max of {self._calls_max} calls are under way")
-        # A browser reaches this machine, and shows its certificate, for the page of any site.
+            raise _RefusedError(429, f"too many calls are in progress (calls_max is {self._calls_max})")
+        # Any web page can make a browser connect to this machine and present its client certificate.
         host = headers.get("host", "")
         if not self._certificates and not is_loopback(re.sub(r":\d+$", "", host).strip("[]")):
-            raise _RefusedError(403, "this gateway answers at 127.0.0.1 and localhost only")
+            raise _RefusedError(403, "this gateway only accepts requests for 127.0.0.1 and localhost")
         if "origin" in headers or headers.get("sec-fetch-site", "none") != "none":
             raise _RefusedError(403, "web pages may not call functions")
 
-    async def _complete(self, wish: Wish, trace: str, receive: Callable[[], Awaitable[_Message]]) -> None:
-        """Read its body, and who is of its site."""
-        body, more = bytearray(), True
+    async def _complete(self, request: Wish, trace: str, receive: Callable[[], Awaitable[_Message]]) -> None:
+        """Read the body into `request.call`, and check that the requested site has devices."""
+        body = bytearray()
+        more = True
         try:
-            async with asyncio.timeout_at(wish.deadline_s):
+            async with asyncio.timeout_at(request.deadline_s):
                 while more:
                     message = await receive()
                     if message["type"] != "http.request":
-                        raise _RefusedError(400, "the caller left before its request was whole")
+                        raise _RefusedError(400, "the client disconnected before its request was complete")
                     body += message["body"]
                     more = message["more_body"]
                     if len(body) > BODY_BYTES_MAX:
                         raise _RefusedError(413, f"the body exceeds {BODY_BYTES_MAX} bytes")
-                if wish.site and (why := await self._sites.unknown(wish.site)):
-                    raise _RefusedError(404, why)
+                if request.site and (problem := await self._sites.unknown(request.site)):
+                    raise _RefusedError(404, problem)
         except TimeoutError:
-            raise _RefusedError(408, f"its time was over while the {'body' if more else 'register'} was read") from None
-        wish.call = replace(wish.call, id=trace, body=bytes(body))
+            raise _RefusedError(408, f"timed out while reading the {'body' if more else 'device registry'}") from None
+        request.call = replace(request.call, id=trace, body=bytes(body))
 
 
 def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: list[Rule]) -> Wish:
-    """What a request's head asks for, where that is allowed."""
-    found = _ROUTE.fullmatch(scope["raw_path"].decode("latin-1"))
-    if found is None:
+    """Build a call request from the path and the headers. Raise an error if it is invalid or no rule allows it."""
+    match = _ROUTE.fullmatch(scope["raw_path"].decode("latin-1"))
+    if match is None:
         raise _RefusedError(404, "call /f/NAME/, /d/DEVICE/f/NAME/ or /site/SITE/f/NAME/")
-    device, site, function = (unquote(found[number] or "") for number in (2, 3, 4))
+    device, site, function = (unquote(match[number] or "") for number in (2, 3, 4))
     check_function(function.removeprefix("@") if device and check_device(device) else function)
     rule = rule_for(rules, caller, function, device)
     if rule is None:
         raise _RefusedError(403, f"no rule of [[calls]] lets {caller} call {function}{device and f' on {device}'}")
-    said, query = combine_headers(headers), scope["query_string"].decode("latin-1")
+    combined = combine_headers(headers)
+    query = scope["query_string"].decode("latin-1")
     try:
-        timeout_s = float(said.get("edgewater-timeout", rule.timeout_s))
+        timeout_s = float(combined.get("edgewater-timeout", rule.timeout_s))
     except ValueError:
         timeout_s = math.nan
     if not 0 < timeout_s <= rule.timeout_s:
-        given = quoted(said["edgewater-timeout"])
+        given = quoted(combined["edgewater-timeout"])
         raise RejectError(f"Edgewater-Timeout is {given}; give seconds, at most timeout_s of {rule.timeout_s:g}")
     key = ""
     if rule.strategy == "hash" and not device:
-        key = said.get(rule.key.lower()) or parse_qs(query, encoding="latin-1").get(rule.key, [""])[0]
+        key = combined.get(rule.key.lower()) or parse_qs(query, encoding="latin-1").get(rule.key, [""])[0]
         if not key:
             raise RejectError(f"the device for {function} is chosen by a header or parameter {rule.key}; give one")
     # Lines are combined here because agents of earlier releases join cookies with commas.
-    passed = {
+    forwarded = {
         name: value for name, value in combine_headers(remove_hop_headers(headers)).items() if not _OWN.fullmatch(name)
     }
-    if cookies := [part.strip() for part in passed.pop("cookie", "").split(";") if part and not _CONSOLE.match(part)]:
-        passed["cookie"] = "; ".join(cookies)
+    if cookies := [
+        part.strip() for part in forwarded.pop("cookie", "").split(";") if part and not _CONSOLE.match(part)
+    ]:
+        forwarded["cookie"] = "; ".join(cookies)
     call = Call(
         function,
         scope["method"],
-        unquote(found[1], "latin-1"),
-        unquote(found[5] or "/", "latin-1"),
+        unquote(match[1], "latin-1"),
+        unquote(match[5] or "/", "latin-1"),
         query,
-        [*passed.items(), ("edgewater-caller", caller)],
+        [*forwarded.items(), ("edgewater-caller", caller)],
         scheme=scope["scheme"],
     )
     if len(encode(call)) > HEAD_BYTES_MAX:
@@ -185,20 +192,22 @@ def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: l
 
 
 def _head(reply: Reply, method: str, trace: str, device: str) -> list[tuple[bytes, bytes]]:
-    """The function's headers that HTTP allows, and ours."""
+    """Return the function's valid response headers, followed by the gateway's own."""
     head = [
         (name, value)
         for name, value in remove_hop_headers(reply.headers)
         if not _OWN.fullmatch(name) and not (name.lower() == "set-cookie" and _CONSOLE.match(value))
     ]
-    # A page from one device must not call the others in its reader's name.
+    # The sandbox stops a page served by one device from calling other devices with the user's credentials.
     head += [("Edgewater-Id", trace), ("Edgewater-Outcome", reply.outcome), ("Content-Security-Policy", "sandbox")]
     if device:
         head.append(("Edgewater-Device", device))
     if reply.outcome in ("refused", "too-late") and reply.status in (408, 429, 503, 504):
         head.append(("Retry-After", "1" if reply.status == 429 else "2"))
     if method == "HEAD":
-        head += [one for one in reply.headers if one[0].lower() == "content-length" and one[1].isdecimal()][:1]
+        head += [header for header in reply.headers if header[0].lower() == "content-length" and header[1].isdecimal()][
+            :1
+        ]
     elif reply.status not in (204, 304):
         head.append(("Content-Length", str(len(reply.body))))
     return [

@@ -1,4 +1,4 @@
-"""`[[calls]]` of a settings file: who may call what, and how a device is chosen for it."""
+"""Parse the `[[calls]]` rules of a settings file: who may call which function, and how a device is chosen."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from edgewater.settings.toml_table import TomlTable
 __all__ = ["LOCAL", "Rule", "among", "read_rules", "rule_for"]
 
 LOCAL = "@local"
-"""Who calls a gateway without identity; no certificate can have this name."""
+"""The caller's name when the gateway runs without TLS. No certificate can have this name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One of them; the first three are names, with `*` for any letters."""
+    """One `[[calls]]` entry. `function`, `callers` and `devices` hold names or glob patterns."""
 
     function: tuple[str, ...] = ("*",)
     callers: tuple[str, ...] = (LOCAL,)
@@ -32,12 +32,11 @@ class Rule:
 
 
 def among(name: str, patterns: Iterable[str]) -> bool:
-    """Whether one of the patterns means `name`."""
     return any(pattern == "*" or fnmatchcase(name, pattern) for pattern in patterns)
 
 
 def read_rules(path: Path | None) -> list[Rule]:
-    """SettingsError names the line of what is wrong."""
+    """Return the rules in the file at `path`. Raise SettingsError, with the line, if one is invalid."""
     if path is None:
         return []
     document = TomlFile.read(path)
@@ -45,27 +44,31 @@ def read_rules(path: Path | None) -> list[Rule]:
 
 
 def _rule(table: TomlTable) -> Rule:
-    usual = Rule()
+    defaults = Rule()
     if not table.texts("function"):
-        table.wrong('say which function it is about: function = "NAME"')
+        table.wrong('the function is missing; write function = "NAME"')
     timeout_s = table.number("timeout_s")
     if timeout_s is not None and not 0 < timeout_s <= TIMEOUT_MAX_S:
         table.wrong(f"timeout_s is {timeout_s:g}; write more than 0 and at most {TIMEOUT_MAX_S:g}", "timeout_s")
     return Rule(
         table.texts("function"),
-        table.texts("callers") if "callers" in table else usual.callers,
-        table.texts("devices") if "devices" in table else usual.devices,
+        table.texts("callers") if "callers" in table else defaults.callers,
+        table.texts("devices") if "devices" in table else defaults.devices,
         table.text("strategy", *CALL_STRATEGIES),
-        table.text("key") or usual.key,
+        table.text("key") or defaults.key,
         table.flag("safe"),
-        timeout_s or usual.timeout_s,
+        timeout_s or defaults.timeout_s,
     )
 
 
 def rule_for(rules: Sequence[Rule], caller: str, function: str, device: str) -> Rule | None:
-    """The first that allows it. A function that no rule is about is for LOCAL alone; no `*` means an agent's own."""
-    about = [
+    """Return the first rule that allows the call, or None.
+
+    Only LOCAL may call a function that no rule mentions. Wildcards never match an agent's built-in functions, whose
+    names start with `@`.
+    """
+    matching = [
         rule for rule in rules if function in rule.function or (function[0] != "@" and among(function, rule.function))
     ]
-    allowed = (rule for rule in about or [Rule()] if among(caller, rule.callers))
+    allowed = (rule for rule in matching or [Rule()] if among(caller, rule.callers))
     return next((rule for rule in allowed if not device or among(device, rule.devices)), None)

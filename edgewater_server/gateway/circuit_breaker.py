@@ -1,7 +1,8 @@
-"""Which devices of one function are left alone for now, and how many calls may be tried again.
+"""A circuit breaker and a retry budget for the devices that serve one function.
 
-After STRIKES bad calls in a row, or when it does not answer at all, a device rests for 1 s, each further time twice as
-long, up to 30 s. Then it gets one call, and no other until that has ended well.
+A device is put into cool-down after FAILURES_MAX consecutive failed or slow calls, or when it does not respond at all.
+The cool-down starts at 1 s and doubles each time, up to 30 s. Afterwards the device gets one trial call, and no other
+until that call has succeeded.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ RETRIES_SAVED_MAX = 10.0
 RETRIES_A_CALL = 0.2
 _RESTS = Backoff(1.0, 30.0)
 _SLOW_TIMES, _SLOW_S = 5, 0.05
-"""Slow is so many times the median of the function's last calls, and at least so long."""
+"""A call is slow if it takes longer than both _SLOW_TIMES the median of the recent calls and _SLOW_S."""
 
 
 class Health:
-    """`busy` is the calls under way by device."""
+    """Tracks the health of one function's devices. `busy` counts the calls in flight on each device."""
 
     def __init__(self) -> None:
         self.busy = Counter[str]()
@@ -31,14 +32,16 @@ class Health:
         self._retries = RETRIES_SAVED_MAX
 
     def resting(self, now_s: float) -> set[str]:
-        """Who is to get no call while there are others."""
+        """Return the devices that should get no call as long as others are available."""
         return {device for device, (_, until_s) in self._rests.items() if now_s < until_s or self.busy[device]}
 
-    def answered(self, device: str, now_s: float, took_s: float, *, failed: bool) -> None:
-        """A call has ended."""
+    def answered(self, device: str, now_s: float, duration_s: float, *, failed: bool) -> None:
+        """Record a finished call, and start or end the device's cool-down accordingly."""
         if not failed:
-            self._took_s.append(took_s)
-        if failed or (took_s > _SLOW_S and took_s > _SLOW_TIMES * sorted(self._took_s)[(len(self._took_s) - 1) // 2]):
+            self._took_s.append(duration_s)
+        if failed or (
+            duration_s > _SLOW_S and duration_s > _SLOW_TIMES * sorted(self._took_s)[(len(self._took_s) - 1) // 2]
+        ):
             self._strikes[device] += 1
             if self._strikes[device] >= STRIKES or device in self._rests:
                 self.rest(device, now_s)
@@ -47,17 +50,17 @@ class Health:
             self._rests.pop(device, None)
 
     def rest(self, device: str, now_s: float) -> None:
-        """Leave it alone; calls that were under way together count once."""
+        """Start a cool-down unless one is running, so that concurrent failures count only once."""
         times, until_s = self._rests.get(device, (0, now_s))
         if now_s >= until_s:
             self._rests[device] = times + 1, now_s + _RESTS.after_s(times + 1)
 
     def called(self) -> None:
-        """Each call saves for a part of a retry."""
+        """Add a fraction of a retry to the budget."""
         self._retries = min(RETRIES_SAVED_MAX, self._retries + RETRIES_A_CALL)
 
     def retry(self) -> bool:
-        """Spend one, if there is one."""
+        """Take one retry from the budget. Return False if there is none left."""
         allowed = self._retries >= 1
         self._retries -= allowed
         return allowed

@@ -1,6 +1,10 @@
-"""The devices as the gateway reaches them through its brokers: who is there, who serves what, and their answers.
+"""The gateway's MQTT side: probe devices, collect their offers (the functions they serve), and send them calls.
 
-Nothing is sent while nobody calls. **Delivery**: at most once. **Bounds**: DEVICES_MAX offers, the newest.
+No messages are sent while there are no calls.
+
+Guarantees: a call is sent at most once.
+
+Limits: the newest DEVICES_MAX offers are cached.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ __all__ = ["Devices", "Heard"]
 
 DEVICES_MAX = 100_000
 FRESH_S = 0.25
-"""Who has not been heard for so long is asked before it gets a call: silence then means that nothing ran."""
+"""A device whose offer is older than this is probed before a call. If the probe times out, nothing has run."""
 _ASK_AGAIN_S = 1.0
 _READ_MAX = 1000
 
@@ -33,7 +37,7 @@ log = logging.getLogger("edgewater.gateway")
 
 
 class Heard(NamedTuple):
-    """A device's last offer, when it came, and through which broker."""
+    """A device's latest offer, its arrival time, and the index of the broker that delivered it."""
 
     offer: Offer
     at_s: float
@@ -41,12 +45,16 @@ class Heard(NamedTuple):
 
     @property
     def round_trip_s(self) -> float:
-        """Of the probe that it answers."""
+        """The time from sending the probe to receiving this offer."""
         return max(0.0, self.at_s - self.offer.asked_s)
 
 
 class Devices:
-    """Made within the event loop; `tick` several times a second. `offered` is told each offer."""
+    """Exchanges messages with devices through all brokers.
+
+    Create it inside the event loop, and call `tick()` several times a second. The `on_offer` callback receives every
+    offer.
+    """
 
     def __init__(self, urls: Sequence[str], identity: str) -> None:
         self._id = secrets.token_hex(6)
@@ -69,17 +77,17 @@ class Devices:
 
     @property
     def connected(self) -> bool:
-        """Whether some broker is there."""
+        """True if at least one broker is connected."""
         return any(broker.connected for broker in self.brokers)
 
     def ask_all(self, function: str) -> None:
-        """Have those offer themselves that serve it."""
+        """Ask all devices that serve `function` to send an offer."""
         self._tell(self.brokers, call_messages.WANTED + function, Probe(self._id, time.monotonic()))
 
     async def reached(self, device: str, until_s: float) -> Heard | None:
-        """Its offer of just now; None where it does not answer in time."""
+        """Return a fresh offer, probing the device if needed. Return None if it does not respond by `until_s`."""
         since_s = time.monotonic() - FRESH_S
-        while (heard := self.heard.get(device)) is None or heard.at_s < since_s:
+        while (received := self.heard.get(device)) is None or received.at_s < since_s:
             now_s = time.monotonic()
             if now_s >= until_s:
                 return None
@@ -88,23 +96,23 @@ class Devices:
                 self._loop.call_later(_ASK_AGAIN_S, self._probed, device, probe)
                 self._tell(self.brokers, call_messages.CALL + device, Probe(self._id, now_s))
             await asyncio.wait([self._probes[device]], timeout=until_s - now_s)
-        return heard
+        return received
 
     @contextlib.contextmanager
-    def calling(self, device: str, heard: Heard, call: Call, deadline_s: float) -> Iterator[asyncio.Future[Reply]]:
-        """Send it once; the reply that may come."""
-        # Earlier by what a `too-late` needs to get here.
-        begin_by_s = deadline_s - min(0.5, (deadline_s - time.monotonic()) / 10)
+    def calling(self, device: str, received: Heard, call: Call, deadline_s: float) -> Iterator[asyncio.Future[Reply]]:
+        """Send the call once, and provide a future for its reply."""
+        # The device's deadline is earlier, to leave time for a `too-late` reply to get here.
+        start_by_s = deadline_s - min(0.5, (deadline_s - time.monotonic()) / 10)
         call = replace(
             call,
             gateway=self._id,
             id=call.id[:32] + secrets.token_hex(8),
-            session=heard.offer.session,
-            deadline_s=heard.offer.clock_s + begin_by_s - heard.at_s,
+            session=received.offer.session,
+            deadline_s=received.offer.clock_s + start_by_s - received.at_s,
         )
         self._replies[device, call.id] = self._loop.create_future()
         try:
-            self._tell([self.brokers[heard.broker]], call_messages.CALL + device, call)
+            self._tell([self.brokers[received.broker]], call_messages.CALL + device, call)
             yield self._replies[device, call.id]
         finally:
             del self._replies[device, call.id]
@@ -114,7 +122,7 @@ class Devices:
             self._probes.pop(device).set_result(None)
 
     def _received(self, broker: int, topic: str, payload: bytes) -> bool:
-        # The broker lets a device write under its own name only.
+        # The name can be trusted, because the broker lets a device publish only under its own name.
         device = topic.rpartition("/")[2]
         try:
             message = call_messages.decode(payload)
@@ -137,7 +145,7 @@ class Devices:
             self._write(broker)
 
     def tick(self) -> None:
-        """Keep the connections."""
+        """Keep the broker connections alive, and reconnect those that were lost."""
         for broker in self.brokers:
             broker.tick(time.monotonic())
             self._write(broker)
@@ -149,18 +157,19 @@ class Devices:
         self._write(broker)
 
     def _write(self, broker: MqttConnection) -> None:
-        """Send what waits, and watch the socket as it is then."""
+        """Send queued data, and update the event loop's watches if the socket or its state has changed."""
         if broker.wants_write and broker.fileno() >= 0:
             broker.write()
-        before, now = self._watched[broker], (broker.fileno(), broker.wants_write)
-        if now == before:
+        previous = self._watched[broker]
+        current = (broker.fileno(), broker.wants_write)
+        if current == previous:
             return
-        self._watched[broker] = now
-        if before[0] >= 0:
-            with contextlib.suppress(OSError):  # of a socket that is closed; the loop forgets it all the same
-                self._loop.remove_writer(before[0])
-            self._loop.remove_reader(before[0])
-        if now[0] >= 0:
-            self._loop.add_reader(now[0], self._read, broker)
-            if now[1]:
-                self._loop.add_writer(now[0], self._write, broker)
+        self._watched[broker] = current
+        if previous[0] >= 0:
+            with contextlib.suppress(OSError):  # The loop also unregisters a socket that is closed.
+                self._loop.remove_writer(previous[0])
+            self._loop.remove_reader(previous[0])
+        if current[0] >= 0:
+            self._loop.add_reader(current[0], self._read, broker)
+            if current[1]:
+                self._loop.add_writer(current[0], self._write, broker)

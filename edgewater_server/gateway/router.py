@@ -1,8 +1,10 @@
-"""Chooses a device for a call, and another one where that is allowed.
+"""Choose a device for each call, and fail over to another device where that is allowed.
 
-**Delivery**: a call that is known not to have run goes to another device; one that failed or may have run only when its
-rule says `safe`, and the budget allows. It ends by its deadline. **Bounds**: TRIES_MAX devices for a call,
-FUNCTIONS_MAX functions remembered; a choice takes time in proportion to the devices that serve the function.
+Guarantees: a call that is known not to have run is retried on another device. A call that failed or may have run is
+retried only if its rule is `safe` and the retry budget allows it. Every call finishes by its deadline.
+
+Limits: a call is attempted on at most ATTEMPTS_MAX devices, and the pools of FUNCTIONS_MAX functions are cached.
+Choosing a device takes time in proportion to the number of devices that serve the function.
 """
 
 from __future__ import annotations
@@ -25,14 +27,17 @@ __all__ = ["Pool", "Router", "Wish"]
 TRIES_MAX = 6
 FUNCTIONS_MAX = 1000
 SEARCH_S = 3.0
-"""So long a device may take to say that it is there, when there is no other."""
+"""How long to wait for a device to respond to a probe when there is no other device to try."""
 _REFRESH_S, _OFFERS_A_SECOND = 2.0, 100
 _GATHER_S = 0.05
 
 
 @dataclass(slots=True)
 class Wish:
-    """A call, for one `device`, one of a `site`, or any; `route` gets each try: device, end and milliseconds."""
+    """A call for one `device`, for any device of a `site`, or for any device at all.
+
+    Each attempt is appended to `route` as a tuple of device, outcome and duration in milliseconds.
+    """
 
     call: Call
     rule: Rule
@@ -55,7 +60,7 @@ class Pool:
 
 
 class Router:
-    """`site_of` says where a device is."""
+    """Routes calls to devices. `site_of` returns the site of a device."""
 
     def __init__(self, devices: Devices, site_of: Callable[[str], str | None]) -> None:
         self._devices = devices
@@ -71,109 +76,122 @@ class Router:
             else:
                 pool.members.pop(device, None)
 
-    async def call(self, wish: Wish) -> Reply:
-        """The function's answer, or why there is none."""
-        function = wish.call.function
+    async def call(self, request: Wish) -> Reply:
+        """Return the function's reply, or an error reply that explains why there is none."""
+        function = request.call.function
         if not self._devices.connected:
-            return failure("", "refused", 503, "the gateway reaches no MQTT broker")
+            return failure("", "refused", 503, "the gateway is not connected to any MQTT broker")
         pool = self.pools[function] = self.pools.pop(function) if function in self.pools else Pool()
         if len(self.pools) > FUNCTIONS_MAX:
             del self.pools[next(iter(self.pools))]
         pool.health.called()
-        if not wish.device:
-            await self._search(pool, wish)
-        whose = f" of site {wish.site}" if wish.site else ""
-        reply = failure("", "refused", 503, f"no device{whose} that serves {function} answers")
-        ran = None
-        while len(wish.route) < TRIES_MAX and time.monotonic() < wish.deadline_s:
-            device, last = self._choose(pool, wish)
+        if not request.device:
+            await self._search(pool, request)
+        site_text = f" of site {request.site}" if request.site else ""
+        reply = failure("", "refused", 503, f"no device{site_text} that serves {function} responds")
+        executed_reply = None
+        while len(request.route) < TRIES_MAX and time.monotonic() < request.deadline_s:
+            device, last = self._choose(pool, request)
             if not device:
                 break
-            began_s = time.monotonic()
+            started_s = time.monotonic()
             pool.health.busy[device] += 1
             try:
-                reply = await self._try(pool.health, device, wish, last=last)
+                reply = await self._try(pool.health, device, request, last=last)
             finally:
                 pool.health.busy.subtract([device])
                 if not pool.health.busy[device]:
                     del pool.health.busy[device]
-            wish.route.append((device, f"{reply.outcome} {reply.status}", round(1e3 * (time.monotonic() - began_s), 1)))
+            request.route.append(
+                (device, f"{reply.outcome} {reply.status}", round(1e3 * (time.monotonic() - started_s), 1))
+            )
             if reply.outcome in ("done", "unknown"):
-                ran = reply
-                if reply.status < 500 or last or not wish.rule.safe or not pool.health.retry():
+                executed_reply = reply
+                if reply.status < 500 or last or not request.rule.safe or not pool.health.retry():
                     break
-        # `Not run` is said only where it holds of every try.
-        return ran or reply
+        # Report that the call did not run only if that is true of every attempt.
+        return executed_reply or reply
 
-    async def _search(self, pool: Pool, wish: Wish) -> None:
-        """Ask now and then who serves it, and wait where nobody is known."""
-        until_s = min(wish.deadline_s, time.monotonic() + SEARCH_S) - _GATHER_S
+    async def _search(self, pool: Pool, request: Wish) -> None:
+        """Refresh the pool periodically, and wait for offers if it has no eligible device."""
+        until_s = min(request.deadline_s, time.monotonic() + SEARCH_S) - _GATHER_S
         while True:
             now_s = time.monotonic()
-            every_s = _REFRESH_S + len(pool.members) / _OFFERS_A_SECOND if pool.members else 2 * FRESH_S
-            if now_s >= pool.asked_s + every_s:
-                heard = self._devices.heard
+            interval_s = _REFRESH_S + len(pool.members) / _OFFERS_A_SECOND if pool.members else 2 * FRESH_S
+            if now_s >= pool.asked_s + interval_s:
+                offers = self._devices.heard
                 pool.members = {
-                    name: one for name, one in pool.members.items() if name in heard and heard[name].at_s > pool.asked_s
+                    name: endpoint
+                    for name, endpoint in pool.members.items()
+                    if name in offers and offers[name].at_s > pool.asked_s
                 }
-                if now_s >= pool.asked_s + 10 * every_s:
+                if now_s >= pool.asked_s + 10 * interval_s:
                     pool.gathered_s = now_s + _GATHER_S
                 pool.asked_s = now_s
-                self._devices.ask_all(wish.call.function)
-            if now_s >= until_s or (now_s >= pool.gathered_s and any(self._fits(name, wish) for name in pool.members)):
+                self._devices.ask_all(request.call.function)
+            if now_s >= until_s or (
+                now_s >= pool.gathered_s and any(self._fits(name, request) for name in pool.members)
+            ):
                 return
             await asyncio.sleep(_GATHER_S)
 
-    def _fits(self, device: str, wish: Wish) -> bool:
-        return (not wish.site or self._site_of(device) == wish.site) and among(device, wish.rule.devices)
+    def _fits(self, device: str, request: Wish) -> bool:
+        return (not request.site or self._site_of(device) == request.site) and among(device, request.rule.devices)
 
-    def _choose(self, pool: Pool, wish: Wish) -> tuple[str, bool]:
-        """A device that was not tried, if there is one; and whether it is the last."""
-        if wish.device:
-            return "" if wish.route else wish.device, True
-        endpoints = [one for name, one in pool.members.items() if self._fits(name, wish)]
-        tried = {device for device, _, _ in wish.route}
-        left = {one.url for one in endpoints} - tried
-        if not left:
+    def _choose(self, pool: Pool, request: Wish) -> tuple[str, bool]:
+        """Return a device that has not been tried ("" if there is none), and whether it is the last candidate."""
+        if request.device:
+            return "" if request.route else request.device, True
+        endpoints = [endpoint for name, endpoint in pool.members.items() if self._fits(name, request)]
+        tried = {device for device, _, _ in request.route}
+        untried = {endpoint.url for endpoint in endpoints} - tried
+        if not untried:
             return "", True
-        known, choice = pool.choosers.get((wish.rule, wish.site), (None, None))
-        if choice is None or known != endpoints:
-            choice = chooser(wish.rule.strategy, endpoints, self._generator, pool.health.busy)
-            pool.choosers[wish.rule, wish.site] = endpoints, choice
-        resting = pool.health.resting(time.monotonic())
-        return choice.pick(tried if left <= resting else tried | resting, wish.key).url, len(left) == 1
+        cached_endpoints, balancer = pool.choosers.get((request.rule, request.site), (None, None))
+        if balancer is None or cached_endpoints != endpoints:
+            balancer = chooser(request.rule.strategy, endpoints, self._generator, pool.health.busy)
+            pool.choosers[request.rule, request.site] = endpoints, balancer
+        cooling_down = pool.health.resting(time.monotonic())
+        return balancer.pick(tried if untried <= cooling_down else tried | cooling_down, request.key).url, len(
+            untried
+        ) == 1
 
-    def _patience(self, device: str, wish: Wish) -> float:
-        """Until when to wait for a sign of life, where another device could be asked."""
-        heard, now_s = self._devices.heard.get(device), time.monotonic()
-        return now_s + min(FRESH_S + 3 * (heard.round_trip_s if heard else 0), (wish.deadline_s - now_s) / 3)
+    def _patience(self, device: str, request: Wish) -> float:
+        """Return the time until which to wait for a probe response when another device could be tried."""
+        received = self._devices.heard.get(device)
+        now_s = time.monotonic()
+        return now_s + min(FRESH_S + 3 * (received.round_trip_s if received else 0), (request.deadline_s - now_s) / 3)
 
-    async def _try(self, health: Health, device: str, wish: Wish, *, last: bool) -> Reply:
-        began_s = time.monotonic()
-        until_s = min(wish.deadline_s, began_s + SEARCH_S) if last else self._patience(device, wish)
-        heard = await self._devices.reached(device, until_s)
-        if heard is None:
-            if not wish.device:
-                health.rest(device, time.monotonic())
-            why = f"{device} does not answer in {until_s - began_s:.1f} s: it is away, or its setting calls is off"
-            return failure("", "refused", 503, why)
-        if wish.call.function not in heard.offer.functions:
-            names = ", ".join(name for name in heard.offer.functions if not name.startswith("@")) or "nothing"
-            return failure("", "refused", 503, f"{device} does not run {wish.call.function} now; it serves {names}")
-        with self._devices.calling(device, heard, wish.call, wish.deadline_s) as reply:
-            while not reply.done() and (left_s := wish.deadline_s - time.monotonic()) > 0:
-                await asyncio.wait([reply], timeout=left_s if last else min(left_s, FRESH_S + heard.round_trip_s))
-                # A long call is no lost one: its device still answers.
+    async def _try(self, breaker: Health, device: str, request: Wish, *, last: bool) -> Reply:
+        started_s = time.monotonic()
+        until_s = min(request.deadline_s, started_s + SEARCH_S) if last else self._patience(device, request)
+        received = await self._devices.reached(device, until_s)
+        if received is None:
+            if not request.device:
+                breaker.rest(device, time.monotonic())
+            reason = (
+                f"{device} did not respond in {until_s - started_s:.1f} s: it is offline, or its setting calls is off"
+            )
+            return failure("", "refused", 503, reason)
+        if request.call.function not in received.offer.functions:
+            names = ", ".join(name for name in received.offer.functions if not name.startswith("@")) or "nothing"
+            return failure("", "refused", 503, f"{device} does not run {request.call.function} now; it serves {names}")
+        with self._devices.calling(device, received, request.call, request.deadline_s) as reply:
+            while not reply.done() and (remaining_s := request.deadline_s - time.monotonic()) > 0:
+                await asyncio.wait(
+                    [reply], timeout=remaining_s if last else min(remaining_s, FRESH_S + received.round_trip_s)
+                )
+                # Tell a slow call from a lost one by checking that the device still responds to probes.
                 if not reply.done() and not last:
-                    again = await self._devices.reached(device, self._patience(device, wish))
-                    if again is None or again.offer.session != heard.offer.session:
-                        health.rest(device, time.monotonic())
-                        if wish.rule.safe:
+                    latest = await self._devices.reached(device, self._patience(device, request))
+                    if latest is None or latest.offer.session != received.offer.session:
+                        breaker.rest(device, time.monotonic())
+                        if request.rule.safe:
                             break
                         last = True
         now_s = time.monotonic()
-        health.answered(device, now_s, now_s - began_s, failed=not reply.done() or reply.result().status >= 500)
+        breaker.answered(device, now_s, now_s - started_s, failed=not reply.done() or reply.result().status >= 500)
         if reply.done():
             return reply.result()
-        why = f"{device} was sent the call, and gave no answer in {now_s - began_s:.1f} s; it may have run"
-        return failure("", "unknown", 504, why)
+        reason = f"{device} was sent the call, but did not respond in {now_s - started_s:.1f} s; the call may have run"
+        return failure("", "unknown", 504, reason)

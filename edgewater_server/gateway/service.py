@@ -1,6 +1,7 @@
-"""The gateway's process, until SIGTERM or SIGINT; calls under way then have _END_S.
+"""Run the gateway until SIGTERM or SIGINT. Calls in progress then have _SHUTDOWN_TIMEOUT_S to finish.
 
-**Delivery**: keeps nothing, so any number run side by side. Saved rules and revoked certificates count within a second.
+Guarantees: the gateway stores nothing, so any number of them can run side by side. Changed rules and revoked
+certificates take effect within a second.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ log = logging.getLogger("edgewater.gateway")
 
 
 def run(settings: GatewaySettings, rules: Path | None, ready: Callable[[str], None]) -> int:
-    """Serve in the foreground; `ready` is told the address."""
+    """Serve in the foreground and return the exit code. `ready` is called with the gateway's URL."""
     if not settings.identity and not is_loopback(settings.host):
         raise SettingsError(
             f"a gateway at {settings.host} would let anybody run functions; give it an identity: "
@@ -54,7 +55,7 @@ async def _serve(
     settings: GatewaySettings, rules: Path | None, listener: socket.socket, ready: Callable[[str], None]
 ) -> None:
     identity = Path(settings.identity) if settings.identity else None
-    devices = Devices([one.url for one in parse_mqtt_endpoints(settings.mqtt, "mqtt")], settings.identity)
+    devices = Devices([endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")], settings.identity)
     sites = Sites(settings.lake)
     router = Router(devices, sites.of)
     gateway = Gateway(router, sites, settings.calls_max, certificates=identity is not None)
@@ -66,16 +67,19 @@ async def _serve(
     url = f"{'https' if identity else 'http'}://{host_port(client_host(settings.host), listener.getsockname()[1])}"
     ready(url)
     status = StatusFile(settings.run_dir or None, settings.name)
-    stamp, saved, problem = identity and stamp_of(identity), None, ""
+    identity_stamp = identity and stamp_of(identity)
+    rules_mtime_ns = None
+    problem = ""
     while not serving.done():
         devices.tick()
-        if identity and stamp != (stamp := stamp_of(identity)):
+        if identity and identity_stamp != (identity_stamp := stamp_of(identity)):
             server.part_with_all()
         try:
-            if rules and saved != (saved := locate(rules).stat().st_mtime_ns):
-                gateway.rules, problem = read_rules(rules), ""
+            if rules and rules_mtime_ns != (rules_mtime_ns := locate(rules).stat().st_mtime_ns):
+                gateway.rules = read_rules(rules)
+                problem = ""
         except (SettingsError, OSError) as error:
-            if problem != (problem := f"{error}; the rules before go on"):
+            if problem != (problem := f"{error}; the previous rules stay active"):
                 log.warning("%s", problem)
         status.write(url=url, ready=devices.connected, alarms=[problem] if problem else [], **_seen(gateway, router))
         await asyncio.wait([serving], timeout=0.5 if devices.connected else 0.05)
@@ -85,7 +89,7 @@ async def _serve(
 
 
 def _seen(gateway: Gateway, router: Router) -> dict[str, Any]:
-    """For the console."""
+    """Return the status fields that the console displays on its page of calls."""
     served = [
         {"function": name, "devices": len(pool.members), "resting": sorted(pool.health.resting(time.monotonic()))[:10]}
         for name, pool in itertools.islice(reversed(router.pools.items()), _SHOWN)

@@ -14,13 +14,15 @@ PORT = 8090
 
 @dataclass(frozen=True, kw_only=True)
 class GatewaySettings:
-    """Calls to functions on devices, by HTTP."""
+    """Settings of the gateway, which forwards HTTP calls to functions on devices."""
 
-    host: str = setting("127.0.0.1", help="address to listen on; any other than this machine's own needs identity")
+    host: str = setting("127.0.0.1", help="address to listen on; any address other than loopback requires identity")
     port: int = setting(PORT, help="port to listen on (0: any free one, see the status file)", minimum=0, maximum=65535)
     mqtt: str = setting(MQTT_URL_DEFAULT, help="all brokers that devices use, separated by commas")
     identity: str = setting("", help="folder with the certificate of service:gateway; callers then need one too")
-    lake: str = setting("", help="the lake whose register says which devices a site has; empty: no calls to sites")
-    calls_max: int = setting(512, help="calls at once; more are refused", minimum=1, maximum=10_000)
+    lake: str = setting("", help="lake whose device registry assigns devices to sites; empty: no calls to sites")
+    calls_max: int = setting(
+        512, help="maximum number of concurrent calls; further ones are rejected", minimum=1, maximum=10_000
+    )
     name: str = setting("gateway", help="name of the status file")
     run_dir: str = setting("", help="folder for the status file; empty: none is written")

@@ -1,6 +1,7 @@
-"""Which site each device is of, by the register in the lake; that is opened when a site is first called.
+"""Look up the site of each device in the device registry. The lake is opened at the first call to a site.
 
-**Delivery**: a change counts after _LOOK_S; while the lake is away, what was read last.
+Guarantees: a change in the registry takes effect after _RELOAD_INTERVAL_S. While the lake is unavailable, the last
+version that was read stays in use.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ log = logging.getLogger("edgewater.gateway")
 
 
 class Sites:
-    """Of the lake at `location`."""
+    """A cache of the devices' sites in the lake at `location`."""
 
     def __init__(self, location: str) -> None:
         self._location = location
@@ -36,22 +37,22 @@ class Sites:
         self._look_at_s = 0.0
 
     def of(self, device: str) -> str | None:
-        """As it was last read."""
+        """Return the device's site from the cache, without reading the lake."""
         return self._sites.get(device)
 
-    async def unknown(self, site: str) -> str:
-        """Why no device of `site` is known; nothing when there are some."""
+    async def unknown(self, site: str) -> str | None:
+        """Return an error message if no registered device belongs to `site`, otherwise None."""
         if not self._location:
-            return "this gateway knows no sites; start it with the setting lake"
+            return "this gateway has no device registry, so it knows no sites; start it with the setting lake"
         if self._look is None or (self._look.done() and time.monotonic() >= self._look_at_s):
             self._look_at_s = time.monotonic() + _LOOK_S
             self._look = asyncio.create_task(asyncio.to_thread(self._read))
         if not self._look.done():
-            patience_s = max(0.0, self._look_at_s - time.monotonic()) if site in self._known else None
-            await asyncio.wait([self._look], timeout=patience_s)
+            timeout_s = max(0.0, self._look_at_s - time.monotonic()) if site in self._known else None
+            await asyncio.wait([self._look], timeout=timeout_s)
         if site in self._known:
-            return ""
-        return self._problem or f"no device is of site {quoted(site)}; edgewater devices set DEVICE site=SITE"
+            return None
+        return self._problem or f"no device belongs to site {quoted(site)}; use: edgewater devices set DEVICE site=SITE"
 
     def _read(self) -> None:
         from lake.commits import open_commits
@@ -65,9 +66,10 @@ class Sites:
             snapshot = self._lake.snapshot()
             if register_version(snapshot) != self._version:
                 self._sites = {name: entry.values.get("site") for name, entry in registered(snapshot).items()}
-                self._known, self._version = set(self._sites.values()), register_version(snapshot)
+                self._known = set(self._sites.values())
+                self._version = register_version(snapshot)
             self._problem = ""
         except (EdgewaterError, OSError) as error:
             if not self._problem:
-                log.warning("the register cannot be read: %s", error)
-            self._problem = "the register of devices cannot be read; the gateway's log says why"
+                log.warning("the device registry cannot be read: %s", error)
+            self._problem = "the device registry cannot be read; see the gateway's log for the reason"

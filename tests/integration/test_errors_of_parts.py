@@ -138,7 +138,7 @@ class TestStack:
 
     def test_a_port_that_is_no_number(self, tmp_path: Path) -> None:
         """The option, the value, what to use."""
-        mistake(tmp_path, "up", "--mqtt-port", "mqtt", debug=False).says(2, "--mqtt-port", "'mqtt' is no port")
+        mistake(tmp_path, "up", "--mqtt-port", "mqtt", debug=False).says(2, "--mqtt-port", "'mqtt' is not a valid port")
 
     def test_the_status_of_nothing(self, tmp_path: Path) -> None:
         """Where no stack ever ran, the directory is named, and how one is started."""

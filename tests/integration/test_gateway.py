@@ -112,12 +112,12 @@ def test_a_flask_file_answers_as_it_is(up) -> None:
         ("/f/a%23", {}, 400, "is not allowed"),
         ("/d/%2B/f/valve", {}, 400, "is not allowed"),
         ("/f/nothing", {"Edgewater-Timeout": "0.3"}, 503, "no device that serves nothing"),
-        ("/d/away/f/valve", {"Edgewater-Timeout": "0.3"}, 503, "away does not answer"),
+        ("/d/away/f/valve", {"Edgewater-Timeout": "0.3"}, 503, "away did not respond"),
         ("/d/boiler-7/f/nothing", {}, 503, "it serves calculator, echo"),
-        ("/site/moon/f/valve", {}, 404, "no device is of site"),
+        ("/site/moon/f/valve", {}, 404, "no device belongs to site"),
         ("/f/valve", {"Edgewater-Timeout": "nan"}, 400, "timeout_s of 10"),
         ("/f/valve", {"Sec-Fetch-Site": "cross-site"}, 403, "web pages"),
-        ("/f/valve", {"Host": "elsewhere.example"}, 403, "localhost only"),
+        ("/f/valve", {"Host": "elsewhere.example"}, 403, "only accepts requests for 127.0.0.1 and localhost"),
     ],
 )
 def test_a_clear_no(up, path, headers, status, words) -> None:

@@ -148,7 +148,7 @@ def test_a_server_that_talks_nonsense_for_long(tmp_path, web) -> None:
     web.answer = b"\xff what is /hush?"
     for values in ({"a": 90}, {"b": 90}, {"c": 90}, {"b": 20}):
         send(stack, **values)
-    assert stack.process.fields()["waiting_for"] == "[to.them]: it cannot be spoken to (BadStatusLine)"
+    assert stack.process.fields()["waiting_for"] == "[to.them]: connection failed (BadStatusLine)"
     web.came, web.answer = [], b"HTTP/1.0 200 OK"
     stack.process.look()
     web.answer = b"HTTP/1.0 429 Slow\r\nRetry-After: 600"

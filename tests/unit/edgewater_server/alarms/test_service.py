@@ -53,23 +53,23 @@ class TestFile:
             ),
             (HOT.replace("75", "85"), "edgewater.toml:7: ends_below = 85 is beyond the limit"),
             (HOT.replace('"30s"', "30"), 'edgewater.toml:6: for = 30 has no unit: "30s"?'),
-            (HOT.replace('to = "me"', ""), "edgewater.toml:2: 'too hot' tells nobody: add to = ... (there are me)"),
+            (HOT.replace('to = "me"', ""), "edgewater.toml:2: 'too hot' has no receiver: add to = ... (defined: me)"),
             (HOT.replace('to = "me"', 'to = "mee"'), "there is no receiver 'mee'; did you mean me?"),
             (HOT + 'silent = "1m"', "one condition"),
-            (SILENT + 'reading = "t"', "reading does not go with silent"),
+            (SILENT + 'reading = "t"', "reading cannot be used with silent"),
             (HOT + 'hours = "22:00-06:00"', "hours needs a time zone"),
-            (HOT + 'hours = "nights"\n[alarm]\ntimezone = "UTC"', "'nights' are no hours"),
+            (HOT + 'hours = "nights"\n[alarm]\ntimezone = "UTC"', "invalid hours 'nights'"),
             (HOT + '[alarm]\ntimezone = "Vienna"', "there is no time zone 'Vienna'"),
-            (HOT + 'times = "3 of 5"', "without for"),
+            (HOT + 'times = "3 of 5"', "do not combine it with for"),
             (HOT + 'text = "{valu}"', "there is no field {valu}; did you mean value?"),
             (SILENT.replace('silent = "10m"', 'sql = "SELEC 1 2"'), "edgewater.toml:3: sql: "),
-            (SILENT.replace('silent = "10m"', 'table = "worn"'), "how long does a row count"),
-            ('[[results]]\ntable = "t"\nto = "us"\n[to.us]\nchat = "env:X"', "us takes alarms, not rows"),
-            (HOT + HOT, "there are two alarms 'too hot'"),
+            (SILENT.replace('silent = "10m"', 'table = "worn"'), "how long a row keeps the alarm open"),
+            ('[[results]]\ntable = "t"\nto = "us"\n[to.us]\nchat = "env:X"', "us accepts alarms, not rows"),
+            (HOT + HOT, "there are two alarms named 'too hot'"),
             ("", "has no [[alarms]] table"),
             (
                 HOT + '[to.erp]\nhttp = "https://a"\nsecret = "x"',
-                "secret is written out, and this file is copied and shown; use",
+                "secret is in plain text, but this file gets copied and displayed; use",
             ),
             (
                 HOT + '[to.erp]\nhttp = "https://a"\nfile = "b"',
@@ -77,8 +77,8 @@ class TestFile:
             ),
             (HOT + '[to.us]\nmail = "a@b"', "needs a section [mail]"),
             (HOT + '[to.lamp]\nmqtt = "lamp"', "mqtt and kafka need server"),
-            (HOT + '[to.lamp]\nmqtt = "lamp"\nserver = "mqtt://a:b@c"', "server's password is written out"),
-            (HOT + '[to.lamp]\nmqtt = "lamp"\nserver = "mqtt://c"\ntext = "ON"', "text and over go together"),
+            (HOT + '[to.lamp]\nmqtt = "lamp"\nserver = "mqtt://a:b@c"', "server's password is in plain text"),
+            (HOT + '[to.lamp]\nmqtt = "lamp"\nserver = "mqtt://c"\ntext = "ON"', "text and over must be set together"),
             (HOT + '[to.db]\npython = "store.py"', "write the file and its function"),
             (HOT + '[to.db]\npython = "store.py:store"', "store.py does not exist"),
         ],
@@ -338,7 +338,7 @@ class TestSending:
         server.answers = [500, 302]
         process = self.hot(stack, f'[to.me]\nhttp = "http://127.0.0.1:{server.server_port}/hook"')
         process.look()
-        assert "[to.me]: answers 500" in process.fields()["waiting_for"]
+        assert "[to.me]: HTTP status 500" in process.fields()["waiting_for"]
         process.look()
         process.look()
         assert len({identifier for identifier, _ in server.came}) == 1
@@ -408,6 +408,6 @@ def test_the_past(stack: Stack, capsys: pytest.CaptureFixture[str]) -> None:
     command = ["alarms", "test", "--dir", str(stack.folder), "--config", str(stack.file), "--since", "3 h"]
     assert main(command) == 0
     printed = capsys.readouterr().out
-    assert printed.endswith("too hot: 2 times, 1 last\nsilent: 0 times\n")
+    assert printed.endswith("too hot: 2 times, 1 still open\nsilent: 0 times\n")
     assert "boiler-1: temperature 95, above 80" in printed
     assert stack.texts() == []

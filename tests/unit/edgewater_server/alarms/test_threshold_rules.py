@@ -154,7 +154,7 @@ def test_confirmed_and_then_without_a_rule(tmp_path, capsys) -> None:
     stack.lake.write({"readings": readings(90)})
     stack.process.look()
     stack.lake.close()
-    assert main(["alarms", "confirm", "2", *where]) == 1
+    assert main(["alarms", "ack", "2", *where]) == 1
     assert main(["alarms", "confirm", "1", "--note", "on my way", *where]) == 0
     stack.process.look()
     stack.started().look()
@@ -177,7 +177,7 @@ def test_that_nothing_is_heard_is_one_alarm(tmp_path, monkeypatch) -> None:
         patch.setattr(service, "DEAF", timedelta(0))
         stack.process.look()
     stack.process.look()
-    assert [text.partition(":")[0] for text in stack.texts()] == ["Nothing comes in through bridge", "Over"]
+    assert [text.partition(":")[0] for text in stack.texts()] == ["No data arrives through bridge", "Over"]
 
 
 def test_silence_among_more_devices_than_a_status_shows(tmp_path) -> None:

@@ -86,7 +86,7 @@ def test_from_the_command_to_its_end(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert main(["mqtt", "acl", "--passwords", f"{ca}/passwords"]) == 0
     assert "user plug\ntopic deny edgewater/#\ntopic readwrite plug/#\n" in capsys.readouterr().out
     assert main(["ca", "revoke", "plug", "--dir", ca]) == 0
-    assert "plug has no password any more" in capsys.readouterr().out
+    assert "revoked the password of plug" in capsys.readouterr().out
     assert main(["ca", "revoke", "plug", "--dir", ca]) == 1
 
 

@@ -28,7 +28,7 @@ def test_from_nothing_to_a_token(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert out.strip() not in err
     assert "only this machine" not in err
     assert main(["enroll", "pump-7", "--ca", ca, "--url", "https://127.0.0.1:8443"]) == 0
-    assert "only this machine reaches" in capsys.readouterr().err
+    assert "only this machine can reach" in capsys.readouterr().err
     assert main(["ca", "list", "--dir", ca]) == 0
     shown = capsys.readouterr().out
     assert "CA 1 issues certificates" in shown

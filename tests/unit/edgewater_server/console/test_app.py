@@ -170,7 +170,7 @@ def test_devices_are_found_by_name_reading_and_state(page: TestClient) -> None:
     assert page.get("/api/devices?q=a&state=silent").json()["count"] == 1
     few = page.get("/api/devices?rows=1").json()
     assert (len(few["devices"]), few["count"]) == (1, 3)
-    assert page.get("/api/devices?rows=x").json() == {"error": "rows='x' is no number"}
+    assert page.get("/api/devices?rows=x").json() == {"error": "rows='x' is not a number"}
 
 
 def test_pages_have_the_last_list_while_a_new_one_is_made(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -366,7 +366,7 @@ def test_a_body_that_is_no_question_is_refused(page: TestClient, body: bytes) ->
     """With what one looks like."""
     answer = page.post("/api/ask", content=body)
     assert answer.status_code == 400
-    assert "a question is JSON" in answer.json()["error"]
+    assert "send the query as JSON" in answer.json()["error"]
     assert "exceeds its limit" in page.post("/api/ask", content=b"x" * 1_100_000).json()["error"]
 
 

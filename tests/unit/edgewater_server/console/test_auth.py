@@ -92,7 +92,7 @@ def test_who_may_look_changes_nothing(page: TestClient) -> None:
     assert "there is no lake" in page.post("/api/ask", json={"sql": "FROM readings"}).json()["error"]
     for method, path in (("POST", "/api/do/x"), ("POST", "/api/ask/"), ("PUT", "/api/ask"), ("DELETE", "/api/devices")):
         answer = page.request(method, path)
-        assert (answer.status_code, answer.json()["error"]) == (403, "you may look here, not change anything")
+        assert (answer.status_code, answer.json()["error"]) == (403, "viewers cannot make changes; ask an editor")
     sign_in(page, "anna")
     assert page.post("/api/do/x").status_code in (404, 405)
     assert role_needed("GET", "/signin.html/../index.html") == "look"
@@ -228,7 +228,7 @@ def test_users_that_cannot_be_read_open_nothing(tmp_path: Path) -> None:
     known = Users(tmp_path)
     (tmp_path / FILE).write_text("anna admin x\n")
     assert list(known.now()) == ["anna"]
-    with pytest.raises(StopError, match=f"{FILE}:1 is no user"):
+    with pytest.raises(StopError, match=f"{FILE}:1 is malformed"):
         Users(tmp_path)
 
 
@@ -334,3 +334,14 @@ def test_sessions_are_bounded() -> None:
     assert len(sessions) == EACH_MAX + 1
     assert sessions.find("1", known, 102) is None
     assert all(sessions.find(token, known, 102) for token in ("0", "2", "new", "other"))
+
+
+@pytest.mark.parametrize(
+    ("role", "stored"), [("viewer", "look"), ("editor", "change"), ("look", "look"), ("change", "change")]
+)
+def test_role_option_accepts_new_and_former_names_and_stores_the_former(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str, stored: str
+) -> None:
+    monkeypatch.setattr("sys.stdin", io.StringIO(f"{WORDS}\n"))
+    assert main(["console", "password", "anna", "--role", role, "--dir", str(tmp_path)]) == 0
+    assert (tmp_path / FILE).read_text().split()[:2] == ["anna", stored]

@@ -164,8 +164,8 @@ def test_snapshots_are_kept_for_a_moment(monkeypatch: pytest.MonkeyPatch) -> Non
     [
         ("query?sql=DROP TABLE readings", "SELECT"),
         ("query", "sql=SELECT"),
-        ("series?device=cellar&from=now&to=1", "from='now' is no time"),
-        ("series?from=0&to=1", "which device"),
+        ("series?device=cellar&from=now&to=1", "from='now' is not a time"),
+        ("series?from=0&to=1", "device= is missing"),
         ("series?from=0&to=1" + "&device=x" * 21, "devices of one chart"),
     ],
 )

@@ -121,13 +121,13 @@ def test_a_name_is_one_and_leads_nowhere(page: TestClient, name: str) -> None:
     """The file's own, without a folder."""
     answer = page.post("/api/do/file", json={"name": name, "bytes": 1})
     assert answer.status_code == 400
-    assert "is no name of a file" in answer.json()["error"]
+    assert "is not a valid file name" in answer.json()["error"]
 
 
 def test_too_much_is_refused_before_it_comes(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     """By its size, or because the disk has no room for it and what still comes; the message has a way that works."""
     large = {"name": "a.csv", "bytes": uploads.BYTES_MAX + 1}
-    assert "may bring 4,000 MB; take `edgewater import`" in page.post("/api/do/file", json=large).json()["error"]
+    assert "limit is 4,000 MB; use `edgewater import`" in page.post("/api/do/file", json=large).json()["error"]
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=uploads.BYTES_LEFT + 2_000_000))
     assert page.post("/api/do/file", json={"name": "a.csv", "bytes": 2_000_000}).status_code == 200
     answer = page.post("/api/do/file", json={"name": "a.csv", "bytes": 1_000_000})
@@ -140,14 +140,14 @@ def test_a_file_that_is_not_as_announced_is_not_kept(page: TestClient, tmp_path:
         identifier = page.post("/api/do/file", json={"name": "a.csv", "bytes": 2}).json()["id"]
         answer = page.post(f"/api/do/file/{identifier}", content=content)
         assert "changed while it was read" in answer.json()["error"]
-        assert "not here any more" in page.get(f"/api/import/{identifier}").json()["error"]
+        assert "upload has expired" in page.get(f"/api/import/{identifier}").json()["error"]
     assert list((tmp_path / "uploads").rglob("*.csv")) == []
 
 
 def test_only_some_files_are_kept(page: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The one that was not used for longest goes for a new one, and all that nobody uses after a while."""
     found = [come(page, f"{number}.csv", CELLAR) for number in range(uploads.FILES_MAX + 1)]
-    assert "not here any more" in page.get(f"/api/import/{found[0]}").json()["error"]
+    assert "upload has expired" in page.get(f"/api/import/{found[0]}").json()["error"]
     assert settled(page, found[1])["state"] == "read"
     assert len(list((tmp_path / "uploads").rglob("*.csv"))) == uploads.FILES_MAX
     monkeypatch.setattr(import_api, "IDLE_S", -1.0)

@@ -150,7 +150,7 @@ def test_without_security_it_says_what_is_wrong_and_where_to_look(
     assert main(["doctor", "--security", "--dir", str(tmp_path)]) == 1
     said, complaint = capsys.readouterr()
     assert said == ""
-    assert "name what to look at with --mqtt or --identity" in complaint
+    assert "specify what to check with --mqtt or --identity" in complaint
 
 
 def test_a_log_that_serves_anybody_is_found() -> None:

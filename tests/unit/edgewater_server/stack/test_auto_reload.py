@@ -291,7 +291,7 @@ def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World
         ("[worker]\njob = 'hot.py'\n", "runs the default job"),
         ("[gateway]\ncalls_max = 0\n", "least allowed"),
         ("[bridge]\nmqtt = 'house'\n", "is not mqtt://"),
-        ("[[calls]]\nsafe = true\n", "which function"),
+        ("[[calls]]\nsafe = true\n", "the function is missing"),
         ("[[mappings]]\nname = 'a'\npreset = 'numbr'\n", "numbr"),
         ("[[alarms]]\nname = 'a'\n", "one condition"),
     ],

@@ -44,7 +44,7 @@ def test_file_options_accept_several_values_and_can_be_repeated() -> None:
 def test_invalid_port_is_rejected(port: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         _parsed(f"--mqtt-port={port}")
-    assert "is no port" in capsys.readouterr().err
+    assert "is not a valid port" in capsys.readouterr().err
 
 
 def test_each_job_file_gets_a_unique_valid_worker_name() -> None:

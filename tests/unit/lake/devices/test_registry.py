@@ -62,7 +62,7 @@ def test_what_is_set_is_asked_with_the_readings(place: Path, devices: Callable[.
     [
         (
             ("pmup-7", "site=north"),
-            "'pmup-7' has never sent anything; did you mean pump-7? For a device that is still to",
+            "'pmup-7' has never sent anything; did you mean pump-7? To register it in advance",
         ),
         (("pump-7", "sight=north"), "there is no sight; did you mean site?"),
         (("pump-7", "lable.kind=pump"), "there is no lable.kind; did you mean label.kind?"),
@@ -113,7 +113,7 @@ class TestSpreadsheets:
         file.write_text("device;site\npump-7;north\n07. Mär;south\n", "utf-8")
         status, said = devices("import", file)
         assert status == 1
-        assert "devices.csv:3: '07. Mär' has never sent anything; did a spreadsheet make a date of its name?" in said
+        assert "devices.csv:3: '07. Mär' has never sent anything; did a spreadsheet convert its name to a date?" in said
         assert "nothing is registered" in devices("show", "pump-7")[1]
 
     @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ class TestSpreadsheets:
     def test_as_people_save_it(self, devices, tmp_path, text) -> None:
         """Each says the same."""
         (tmp_path / "devices.csv").write_bytes(text.encode())
-        assert devices("import", tmp_path / "devices.csv") == (0, "1 of 1 devices changed\n")
+        assert devices("import", tmp_path / "devices.csv") == (0, "1 of 1 device changed\n")
         with lake.open(tmp_path / "lake") as here:
             found = registered(here.snapshot())["pump-7"].values
         assert found == {"name": "A\u2028B", "expected": "no", "T.high": "80.5"}
@@ -136,7 +136,7 @@ class TestSpreadsheets:
         ("text", "why"),
         [
             ("device,t.high\npump-7,80,5\n", ":2: '5' is in no column; put a value that has ',' in quotes"),
-            ("device,site\npump-7,north\npump-7,south\n", ":3: 'pump-7' is in line 2, too"),
+            ("device,site\npump-7,north\npump-7,south\n", ":3: 'pump-7' is also in line 2"),
             ("device,site,Site\npump-7,north,south\n", ":1: the column 'site' is there twice"),
             ("device,site\npump-7,north\n,south\n", ":3: the line names no device"),
             ('device,site\npump-7,"north\nMAR-7,south\n', ":3: unexpected end of data"),
