@@ -1,4 +1,4 @@
-"""What leaves: mail and chat for people, servers that hang or talk nonsense, rows of tables, Home Assistant."""
+"""Delivery of notifications: mail, chat, webhooks, failing servers, exported rows and Home Assistant."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def _no_pauses(monkeypatch):
 
 @pytest.fixture
 def mail():
-    """The settings for a mail server, and the mails that it got."""
+    """Provide the settings of a local mail server, and the list of mails that it has received."""
     mails = []
 
     class Keeper:
@@ -57,7 +57,7 @@ def mail():
 
 @pytest.fixture
 def web():
-    """A server that gives its `answer` byte for byte, and keeps headers and bodies in `came`."""
+    """Provide an HTTP server that responds with the raw bytes in `answer`, and records headers and bodies in `came`."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self):
@@ -72,14 +72,13 @@ def web():
 
 
 def send(stack, **values):
-    """A value of each device, and a look."""
+    """Write one reading for each device, then run the service once."""
     seq = time.monotonic_ns()
     stack.lake.write({"readings": pa.concat_tables(readings(v, device=d, seq=seq, ago_s=0) for d, v in values.items())})
     stack.process.look()
 
 
-def test_what_comes_together_is_one_mail(tmp_path, mail) -> None:
-    """A name makes no header."""
+def test_simultaneous_alarms_are_sent_as_one_mail_without_header_injection(tmp_path, mail) -> None:
     stack = Stack(tmp_path, HOT + mail[0])
     change(stack.lake, {name: {"name": f"Süd {name}\r\nBcc: x@b.example"} for name in "ab"}, datetime.now(UTC))
     send(stack, a=90, b=99)
@@ -92,8 +91,7 @@ def test_what_comes_together_is_one_mail(tmp_path, mail) -> None:
 
 
 @pytest.mark.slow
-def test_quiet_hours(tmp_path, mail) -> None:
-    """Let critical ones through; afterwards comes what is true by then."""
+def test_quiet_hours_pass_critical_alarms_and_delay_the_others(tmp_path, mail) -> None:
     stack = Stack(tmp_path, f'{HOT}{FIRE}{mail[0]}quiet = "Mon-Sun"\n[alarm]\ntimezone = "UTC"\n')
     send(stack, a=90, b=600)
     send(stack, a=20)
@@ -106,8 +104,7 @@ def test_quiet_hours(tmp_path, mail) -> None:
 
 
 @pytest.mark.slow
-def test_muted_and_few_an_hour(tmp_path, mail) -> None:
-    """Little things do not use up what critical ones need."""
+def test_mute_and_hourly_limit_do_not_use_up_the_critical_allowance(tmp_path, mail) -> None:
     stack = Stack(tmp_path, f"{HOT}{FIRE}{mail[0]}per_hour = 2\n")
     send(stack, a=90)
     mute(stack.lake, 1, 3600)
@@ -117,8 +114,7 @@ def test_muted_and_few_an_hour(tmp_path, mail) -> None:
 
 
 @pytest.mark.slow
-def test_chat(tmp_path, web, caplog) -> None:
-    """Follows no redirect, mentions nobody, and keeps its address to itself."""
+def test_chat_follows_no_redirect_disarms_mentions_and_hides_its_url(tmp_path, web, caplog) -> None:
     stack = Stack(tmp_path, f'{HOT}[to.them]\nchat = "json://{web.place}"\n')
     web.answer = b"HTTP/1.0 307 There\r\nLocation: /elsewhere"
     send(stack, **{"@everyone": 90})
@@ -130,8 +126,7 @@ def test_chat(tmp_path, web, caplog) -> None:
     assert (len(web.came), stack.process.fields()["messages_waiting"]) == (2, 0)
 
 
-def test_a_signed_webhook_in_its_own_form(tmp_path, web, monkeypatch) -> None:
-    """As a library for Standard Webhooks checks it."""
+def test_webhook_with_custom_json_has_a_standard_webhooks_signature(tmp_path, web, monkeypatch) -> None:
     monkeypatch.setenv("KEY", "whsec_" + base64.b64encode(b"k" * 24).decode())
     to = f'[to.them]\nhttp = "http://{web.place}"\nsecret = "env:KEY"\njson = {{ who = ["{{device}}"], room = 2 }}\n'
     send(Stack(tmp_path, HOT + to), **{'"a"': 90})
@@ -142,8 +137,7 @@ def test_a_signed_webhook_in_its_own_form(tmp_path, web, monkeypatch) -> None:
 
 
 @pytest.mark.slow
-def test_a_server_that_talks_nonsense_for_long(tmp_path, web) -> None:
-    """Gets what still matters afterwards, and is left alone for as long as it asks."""
+def test_long_failing_server_gets_only_relevant_messages_and_retry_after_is_honored(tmp_path, web) -> None:
     stack = Stack(tmp_path, f'{HOT}[to.them]\nhttp = "http://{web.place}"\nkeep = "1ms"\n')
     web.answer = b"\xff what is /hush?"
     for values in ({"a": 90}, {"b": 90}, {"c": 90}, {"b": 20}):
@@ -157,8 +151,7 @@ def test_a_server_that_talks_nonsense_for_long(tmp_path, web) -> None:
     assert [json.loads(body)["device"] for _, body in web.came] == ["a", "c", "d"]
 
 
-def test_a_server_that_hangs_holds_up_nobody(tmp_path) -> None:
-    """The other receiver has it while that try still waits."""
+def test_hanging_server_does_not_delay_other_receivers(tmp_path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         stack = Stack(tmp_path, f'{HOT}[to.them]\nhttp = "http://127.0.0.1:{deaf.getsockname()[1]}"\n')
         stack.lake.write({"readings": readings(90)})
@@ -168,8 +161,7 @@ def test_a_server_that_hangs_holds_up_nobody(tmp_path) -> None:
     stack.process.close(DEADLINE_S)
 
 
-def test_rows_of_a_table(tmp_path, monkeypatch) -> None:
-    """Each once and in order, although files are merged, a column comes, and the process is started again."""
+def test_export_sends_rows_once_in_order_despite_compaction_new_column_and_restart(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(result_export, "ROWS_MAX", 3)
     stack = Stack(tmp_path, '[[results]]\ntable = "made"\nwhere = "n != 4"\nto = "me"\n')
     for number in range(10):
@@ -188,8 +180,7 @@ def test_rows_of_a_table(tmp_path, monkeypatch) -> None:
     assert rows[-1]["more"] == "NaN"
 
 
-def test_rows_of_a_query(tmp_path) -> None:
-    """A result that changes comes again."""
+def test_export_sends_a_query_result_again_when_it_changes(tmp_path) -> None:
     stack, job = Stack(tmp_path, '[[results]]\ntable = "sums"\nto = "me"\n'), Job("sums")
     job.sql("sums", "SELECT device, sum(value) AS total FROM readings GROUP BY ALL")
     keep_queries(stack.lake, job)
@@ -198,8 +189,7 @@ def test_rows_of_a_query(tmp_path) -> None:
     assert [json.loads(line)["row"]["total"] for line in stack.told.read_text().splitlines()] == [1, 2, 5]
 
 
-def test_home_assistant(tmp_path, embedded_mqtt) -> None:
-    """Finds the chosen devices, whenever it starts."""
+def test_home_assistant_gets_retained_config_and_state_of_selected_devices(tmp_path, embedded_mqtt) -> None:
     stack = Stack(tmp_path, f'[home_assistant]\nserver = "{embedded_mqtt.url}"\nsite = "north"\n')
     change(stack.lake, {"a": {"name": "Boiler", "site": "north", "temperature.unit": "°C"}}, datetime.now(UTC))
     send(stack, a=71.5, b=3)
@@ -213,8 +203,7 @@ def test_home_assistant(tmp_path, embedded_mqtt) -> None:
     assert state == (config["state_topic"], b"71.5")
 
 
-def test_units_in_answers(tmp_path, capsys) -> None:
-    """In tables for people, where there is no doubt; never in CSV."""
+def test_query_tables_show_unambiguous_units_and_csv_shows_none(tmp_path, capsys) -> None:
     stack = Stack(tmp_path, HOT.replace('"them", ', ""))
     change(stack.lake, {"*": {"temperature.unit": "K"}, "b": {"temperature.unit": "F"}}, datetime.now(UTC))
     send(stack, a=1, b=2)

@@ -1,4 +1,4 @@
-"""Alarms: what the file may say, what is one, who hears of it, and what a receiver that fails gets."""
+"""The alarms service: validation of its file, threshold and no-data alarms, and retries for failing receivers."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ SILENT = '[[alarms]]\nname = "silent"\nsilent = "10m"\nto = "me"\n'
 ME = '[to.me]\nfile = "{}"\n'
 
 
-class TestFile:
+class TestConfig:
     @pytest.mark.parametrize(
         ("text", "why"),
         [
@@ -83,8 +83,7 @@ class TestFile:
             (HOT + '[to.db]\npython = "store.py:store"', "store.py does not exist"),
         ],
     )
-    def test_mistakes(self, tmp_path: Path, text: str, why: str) -> None:
-        """With the line, and what was meant."""
+    def test_invalid_file_is_rejected_with_a_helpful_message(self, tmp_path: Path, text: str, why: str) -> None:
         file = tmp_path / "edgewater.toml"
         file.write_text(f"{text}\n{ME.format('x')}")
         with pytest.raises(SettingsError) as caught:
@@ -95,7 +94,7 @@ class TestFile:
 def readings(
     *values: float, device: str = "boiler-1", seq: int = 1, ago_s: float = 600, every_s: float = 10
 ) -> pa.Table:
-    """One device's temperatures, which came lately."""
+    """Return recently received temperature readings of one device."""
     first = datetime.now(UTC) - timedelta(seconds=ago_s)
     rows = [
         dict.fromkeys(READINGS.names)
@@ -109,7 +108,7 @@ def readings(
 
 
 class Patient(AlarmProcess):
-    """Without a stack around it; each look judges everything, and waits for what it sends."""
+    """A service that needs no stack. Each run evaluates all rules and waits for its deliveries."""
 
     def _document(self):
         devices = {"devices": [], "known": 0}
@@ -129,7 +128,7 @@ class Patient(AlarmProcess):
 
 
 class Stack:
-    """A lake with an alarm process beside it, and what its receiver got."""
+    """A lake, an alarms service, and the file in which its receiver collects notifications."""
 
     def __init__(self, folder: Path, text: str) -> None:
         self.folder, self.told = folder, folder / "told.jsonl"
@@ -139,24 +138,24 @@ class Stack:
         self.process = self.started()
 
     def started(self) -> AlarmProcess:
-        """Another one, as after a kill."""
+        """Start a new service, as after a crash."""
         return Patient(self.file, self.folder, self.lake)
 
     def texts(self) -> list[str]:
-        """What was told, in order."""
+        """Return the texts of the delivered notifications, in order."""
         return [json.loads(line)["text"] for line in self.told.read_text().splitlines()] if self.told.exists() else []
 
 
 @pytest.fixture
 def stack(tmp_path: Path) -> Stack:
-    """Without a status: this is about readings."""
+    """Provide a setup without a stack status, for tests that need only readings."""
     return Stack(tmp_path, HOT)
 
 
-class TestLimits:
+class TestThresholdRules:
     @pytest.mark.slow
-    def test_from_the_beginning_to_the_end(self, stack: Stack) -> None:
-        """Said once each, with what the register knows; a peak is nothing, a value between the limits ends nothing."""
+    def test_start_and_end_are_notified_once_with_registry_name_and_unit(self, stack: Stack) -> None:
+        """A short spike raises no alarm, and a value within the hysteresis band does not end one."""
         change(stack.lake, {"boiler-1": {"name": "Boiler 3", "temperature.unit": "°C"}}, datetime.now(UTC))
         stack.lake.write({"readings": readings(95, 70, 95, 95, 95, 95)})
         stack.process.look()
@@ -168,8 +167,7 @@ class TestLimits:
         (_, second) = stack.texts()
         assert second.startswith("Over: Boiler 3: temperature above 80 °C, ")
 
-    def test_late_rows_take_it_back(self, stack: Stack) -> None:
-        """Those who heard of it hear that, and nobody else."""
+    def test_late_rows_retract_the_alarm_for_those_who_were_notified(self, stack: Stack) -> None:
         stack.lake.write({"readings": readings(95, 95, 95, 95, every_s=20)})
         stack.process.look()
         stack.lake.write({"readings": readings(60, 60, 60, ago_s=590, every_s=20, seq=20)})
@@ -177,8 +175,7 @@ class TestLimits:
         (first, second) = stack.texts()
         assert second == f"Taken back, by readings that came late: {first}"
 
-    def test_what_is_killed_goes_on(self, stack: Stack) -> None:
-        """A message that was kept and not sent is sent by the next process, with its id."""
+    def test_stored_notification_is_sent_with_the_same_id_after_a_crash(self, stack: Stack) -> None:
         stack.lake.write({"readings": readings(95, 95, 95, 95, 95)})
         stack.process._sender.turn = lambda *_: None  # type: ignore[method-assign]  # killed before it is sent
         stack.process.look()
@@ -188,8 +185,7 @@ class TestLimits:
         stack.started().look()
         assert [json.loads(line)["id"] for line in stack.told.read_text().splitlines()] == [waiting["message"]]
 
-    def test_a_changed_file(self, stack: Stack) -> None:
-        """Counts when it is whole."""
+    def test_changed_file_is_loaded_only_when_it_is_valid(self, stack: Stack) -> None:
         stack.file.write_text("[[alarms]]")
         stack.process.look()
         assert list(stack.process.rules.alarms) == ["too hot"]
@@ -199,7 +195,7 @@ class TestLimits:
 
 
 class Watched:
-    """Devices as a status has them, and an alarm of ten minutes' silence."""
+    """A no-data rule with a timeout of ten minutes, evaluated against a fake status document."""
 
     def __init__(self, folder: Path, sites: dict[str, str] | None = None) -> None:
         file = folder / "edgewater.toml"
@@ -210,7 +206,7 @@ class Watched:
         self.not_listed = 0
 
     def look(self, at: float, bridge: str = "running", **seen: float) -> list[tuple[str, bool]]:
-        """Device or site, and whether it is over."""
+        """Return the device or site of each alarm, and whether the alarm has ended."""
         devices = [{"device": name, "seen_at": seen_at, "ended": False} for name, seen_at in seen.items()]
         document = {
             "at": at, "processes": [{"name": "bridge", "state": bridge}], "bridges": [],
@@ -222,9 +218,8 @@ class Watched:
         return [(one.device or f"all of {one.site}", one.until is not None) for one in found]
 
 
-class TestSilence:
-    def test_it_is_told_from_a_pipeline_that_is_away(self, tmp_path: Path) -> None:
-        """After the bridge is back a device has its full time."""
+class TestNoDataRules:
+    def test_bridge_outage_raises_no_alarm_and_restarts_the_timeout(self, tmp_path: Path) -> None:
         watched = Watched(tmp_path)
         assert watched.look(1000, pump=990) == []
         assert watched.look(1500, "down", pump=990) == []
@@ -235,23 +230,20 @@ class TestSilence:
         assert watched.look(2500, pump=2499) == [("pump", True)]
         assert watched.look(2510, pump=2509) == []
 
-    def test_who_is_not_listed_may_be_heard(self, tmp_path: Path) -> None:
-        """A registered device is missed only where the status has all that are heard."""
+    def test_unlisted_device_is_not_silent_while_the_device_list_is_truncated(self, tmp_path: Path) -> None:
         watched = Watched(tmp_path, {"pump": ""})
         watched.not_listed = 1
         assert watched.look(1000) == watched.look(2000) == []
         watched.not_listed = 0
         assert watched.look(2001) == [("pump", False)]
 
-    def test_one_of_a_site(self, tmp_path: Path) -> None:
-        """When another one there is heard after it was due."""
+    def test_device_alarm_waits_until_another_device_of_its_site_is_seen(self, tmp_path: Path) -> None:
         watched = Watched(tmp_path, {"a": "north", "b": "north"})
         assert watched.look(1000, a=1000, b=1000) == []
         assert watched.look(1610, a=1000, b=1590) == []
         assert watched.look(1620, a=1000, b=1615) == [("a", False)]
 
-    def test_a_site_as_a_whole(self, tmp_path: Path) -> None:
-        """Is one alarm; when it is back its devices have their full time."""
+    def test_silent_site_is_one_alarm_and_its_return_restarts_the_timeouts(self, tmp_path: Path) -> None:
         watched = Watched(tmp_path, dict.fromkeys("abc", "north"))
         assert watched.look(1000, a=1000, b=1000, c=990) == []
         assert watched.look(1601, a=1000, b=1000, c=990) == [("all of north", False)]
@@ -260,16 +252,14 @@ class TestSilence:
         assert watched.look(3300, a=3300, b=3100, c=990) == []
         assert watched.look(3700, a=3690, b=3690, c=990) == [("c", False)]
 
-    def test_one_that_never_came(self, tmp_path: Path) -> None:
-        """It is registered, so it is missed; without a word of its end where it is not expected any more."""
+    def test_registered_device_that_was_never_seen_is_silent_until_it_is_not_expected(self, tmp_path: Path) -> None:
         watched = Watched(tmp_path, {"new": ""})
         assert watched.look(1000, a=1000) == []
         assert watched.look(1610, a=1600) == [("new", False)]
         watched.silences = Silences([])
         assert watched.look(1620, a=1600) == []
 
-    def test_the_end_is_told_after_a_restart(self, stack: Stack, monkeypatch: pytest.MonkeyPatch) -> None:
-        """To whom the beginning was told by the process before."""
+    def test_end_of_an_alarm_is_notified_after_a_restart(self, stack: Stack, monkeypatch: pytest.MonkeyPatch) -> None:
         document = {
             "at": 1000.0, "processes": [{"name": "bridge", "state": "running"}], "bridges": [],
             "devices": {"devices": [{"device": "pump-7", "seen_at": 1000.0, "ended": False}], "known": 1},
@@ -290,19 +280,16 @@ class TestSilence:
 
 
 class Server(HTTPServer):
-    """Answers with `answers`, one after the other, then 200; keeps what came."""
+    """Responds with the statuses in `answers`, then with 200. It records the requests in `came`."""
 
     answers: list[int]
     came: list[tuple[str, dict[str, Any]]]
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Of `Server`."""
-
     server: Server
 
     def do_POST(self) -> None:
-        """Any path."""
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.came.append((self.headers["webhook-id"], body))
         self.send_response(self.server.answers.pop(0) if self.server.answers else 200)
@@ -310,12 +297,11 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, *_: Any) -> None:
-        """Nothing."""
+        """Suppress the access log."""
 
 
 @pytest.fixture
 def server() -> Iterator[Server]:
-    """On a port of its own."""
     with Server(("127.0.0.1", 0), Handler) as found:
         found.answers, found.came = [], []
         threading.Thread(target=found.serve_forever, daemon=True).start()
@@ -325,15 +311,14 @@ def server() -> Iterator[Server]:
 
 class TestSending:
     def hot(self, stack: Stack, to: str) -> AlarmProcess:
-        """An alarm that tells `to`, and waits for no pause."""
+        """Return a service with a threshold rule that notifies `to` and retries without delay."""
         stack.file.write_text(HOT + to)
         stack.lake.write({"readings": readings(95, 95, 95, 95, 95)})
         return stack.started()
 
-    def test_a_server_that_fails_gets_it_again(
+    def test_failed_webhook_is_retried_with_the_same_id_and_no_redirect(
         self, stack: Stack, server: Server, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """With the same id; a redirect is not followed."""
         monkeypatch.setattr(delivery_queue, "_PAUSES", (0.0, 0.0))
         server.answers = [500, 302]
         process = self.hot(stack, f'[to.me]\nhttp = "http://127.0.0.1:{server.server_port}/hook"')
@@ -346,8 +331,8 @@ class TestSending:
         assert server.came[0][1]["text"] == "boiler-1: temperature 95, above 80"
         assert process.fields()["messages_waiting"] == 0
 
-    def test_what_is_refused_is_put_aside(self, stack: Stack, server: Server) -> None:
-        """It would hold up all that follow."""
+    def test_message_rejected_for_its_content_is_not_retried(self, stack: Stack, server: Server) -> None:
+        """Retrying it would block all later messages."""
         server.answers = [422]
         process = self.hot(stack, f'[to.me]\nhttp = "http://127.0.0.1:{server.server_port}/hook"')
         process.look()
@@ -355,8 +340,7 @@ class TestSending:
         with lake.open(stack.folder / "lake") as here:
             assert here.query(f"SELECT answer FROM {MESSAGES}").dicts() == [{"answer": "refused with 422"}]
 
-    def test_a_function(self, stack: Stack) -> None:
-        """Gets a list; what it raises has them sent again."""
+    def test_python_receiver_gets_a_list_and_is_retried_after_an_exception(self, stack: Stack) -> None:
         code = """
 def store(messages):
     with open({!r}, "a") as file:
@@ -372,8 +356,9 @@ def store(messages):
         assert stack.told.read_text() == "boiler-1: temperature 95, above 80\n" * 2
 
     @pytest.mark.slow
-    def test_a_lamp(self, stack: Stack, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Stays on while any alarm of its device lasts."""
+    def test_state_topic_stays_on_while_any_alarm_of_its_device_is_open(
+        self, stack: Stack, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         came: list[tuple[str, str]] = []
 
         def published(receiver: Any, messages: Any) -> Iterator[str]:
@@ -393,16 +378,14 @@ def store(messages):
         assert process.fields()["messages_waiting"] == 0
 
 
-def test_a_name_with_letters_that_the_locale_lacks(tmp_path: Path) -> None:
-    """Is shown by their numbers."""
+def test_check_escapes_characters_that_the_locale_cannot_encode(tmp_path: Path) -> None:
     (tmp_path / "a.toml").write_text('[[alarms]]\nname = "zu heiß"\nsilent = "1m"\nto = []', "utf-8")
     command = edgewater("alarms", "check", "--config", tmp_path / "a.toml")
     done = subprocess.run(command, env={**os.environ, "PYTHONIOENCODING": "ascii"}, capture_output=True, check=False)
     assert (done.returncode, rb"zu hei\xdf" in done.stdout) == (0, True), done.stderr
 
 
-def test_the_past(stack: Stack, capsys: pytest.CaptureFixture[str]) -> None:
-    """What would have been, told to nobody."""
+def test_backtest_lists_past_alarms_without_notifying(stack: Stack, capsys: pytest.CaptureFixture[str]) -> None:
     stack.file.write_text(HOT + SILENT + ME.format(stack.told))
     stack.lake.write({"readings": readings(95, 95, 95, 95, 95, 20, 95, 95, 95, 95)})
     command = ["alarms", "test", "--dir", str(stack.folder), "--config", str(stack.file), "--since", "3 h"]

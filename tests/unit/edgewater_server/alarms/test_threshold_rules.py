@@ -1,4 +1,4 @@
-"""Each condition of an alarm, against a plain model where rows may come in any order; and what people say of alarms."""
+"""Alarm conditions and acknowledgements. Thresholds are compared with a simple model for any order of arrival."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ LIMIT = RULE + 'reading = "temperature"\n'
 
 
 def alarms(stack, columns="state", where="true"):
-    """As the table has them."""
+    """Return columns of the alarms table as tuples."""
     snapshot = stack.lake.snapshot()
     sql = f"SELECT {columns} FROM edgewater_alarms WHERE {where} ORDER BY device, since"
     return [tuple(row.values()) for row in snapshot.query(sql).dicts()] if "edgewater_alarms" in snapshot.tables else []
 
 
 def modelled(rows):
-    """HOT: from the first value above 80 to the first of 75 or less, where 30 s lie between two values of that."""
+    """Model the rule HOT: a run lasts from the first value above 80 to the first of 75 or less, and must span 30 s."""
     found = []
     for device, own in itertools.groupby(sorted(rows, key=lambda r: (r["device"], r["ts"])), lambda r: r["device"]):
         run = []
@@ -53,8 +53,8 @@ def modelled(rows):
 
 
 @pytest.mark.slow
-def test_any_order_and_any_end(tmp_path, seed) -> None:
-    """The alarms are those of all rows in the order of their time; who heard of one hears once how it went on."""
+def test_alarms_match_the_model_for_any_arrival_order_and_restarts(tmp_path, seed) -> None:
+    """Every receiver of an alarm must also be notified exactly once of its end or retraction."""
     chance, stack, now = random.Random(seed), Stack(tmp_path, HOT), datetime.now(UTC)
     rows = [
         {"ts": now - timedelta(seconds=10 * n), "device": f"d-{device}", "name": "temperature", "received_at": now}
@@ -89,8 +89,7 @@ def test_any_order_and_any_end(tmp_path, seed) -> None:
         ('rises = 5\nwithin = "1m"', (10, 20), []),
     ],
 )
-def test_conditions(tmp_path, condition, values, states) -> None:
-    """Values ten seconds apart, ten minutes ago."""
+def test_each_condition_produces_the_expected_alarm_states(tmp_path, condition, values, states) -> None:
     stack = Stack(tmp_path, f"{LIMIT}{condition}\n")
     change(stack.lake, {"boiler-1": {"temperature.high": "50"}, "*": {"temperature.low": "10"}}, datetime.now(UTC))
     stack.lake.write({"readings": readings(*values)})
@@ -98,8 +97,7 @@ def test_conditions(tmp_path, condition, values, states) -> None:
     assert alarms(stack) == [(state,) for state in states]
 
 
-def test_a_value_that_holds(tmp_path, monkeypatch) -> None:
-    """Time passes for it only while the lake has all that came; the row that was on its way takes it back."""
+def test_held_value_raises_only_while_the_lake_is_current_and_a_late_row_retracts(tmp_path, monkeypatch) -> None:
     stack, at = (
         Stack(tmp_path, LIMIT + 'above = 0\nfor = "5m"\nholds = true\n'),
         datetime.now(UTC) - timedelta(minutes=6),
@@ -118,8 +116,7 @@ def test_a_value_that_holds(tmp_path, monkeypatch) -> None:
     assert alarms(stack) == [("taken back",)]
 
 
-def test_a_clock_that_is_ahead(tmp_path) -> None:
-    """Its row does not keep an alarm open until that time."""
+def test_row_with_a_future_timestamp_does_not_keep_an_alarm_open(tmp_path) -> None:
     stack = Stack(tmp_path, LIMIT + "above = 80\n")
     for seq, (value, ago_s) in enumerate([(90, -86_400), (20, 0)], start=1):
         stack.lake.write({"readings": readings(value, seq=seq, ago_s=ago_s)})
@@ -128,8 +125,7 @@ def test_a_clock_that_is_ahead(tmp_path) -> None:
 
 
 @pytest.mark.slow
-def test_a_query_and_a_table(tmp_path) -> None:
-    """Raised once over a restart, and over when no row says so; a query that fails is in the status."""
+def test_query_and_table_rules_raise_once_across_a_restart_and_report_errors(tmp_path) -> None:
     sql = "SELECT device, mean AS value, '{name}' AS why FROM mean_of('temperature', '1h') WHERE mean > 50"
     worn = '[[alarms]]\nname = "worn"\ntable = "worn"\nends_after = "1d"\nto = "me"\n'
     stack = Stack(tmp_path, f'{RULE}sql = "{sql}"\ntext = "{{name}} {{value}} {{why}}"\n{worn}')
@@ -148,8 +144,7 @@ def test_a_query_and_a_table(tmp_path) -> None:
 
 
 @pytest.mark.slow
-def test_confirmed_and_then_without_a_rule(tmp_path, capsys) -> None:
-    """Programs hear once who has it, and that it ends with its rule."""
+def test_programs_are_notified_once_of_an_acknowledgement_and_of_a_removed_rule(tmp_path, capsys) -> None:
     stack, where = Stack(tmp_path, LIMIT + "above = 80\n"), ["--dir", str(tmp_path)]
     stack.lake.write({"readings": readings(90)})
     stack.process.look()
@@ -166,8 +161,7 @@ def test_confirmed_and_then_without_a_rule(tmp_path, capsys) -> None:
     assert "ended" in capsys.readouterr().out
 
 
-def test_that_nothing_is_heard_is_one_alarm(tmp_path, monkeypatch) -> None:
-    """For those who would hear of silence."""
+def test_disconnected_bridge_raises_one_alarm_for_receivers_of_no_data_rules(tmp_path, monkeypatch) -> None:
     stack = Stack(tmp_path, SILENT)
     with monkeypatch.context() as patch:
         document = {**stack.process._document(), "processes": [{"name": "bridge", "state": "down"}]}
@@ -180,8 +174,10 @@ def test_that_nothing_is_heard_is_one_alarm(tmp_path, monkeypatch) -> None:
     assert [text.partition(":")[0] for text in stack.texts()] == ["No data arrives through bridge", "Over"]
 
 
-def test_silence_among_more_devices_than_a_status_shows(tmp_path) -> None:
-    """After a restart of the bridge: a hall of 700 is one alarm, one of 700 others too, and one that never came."""
+def test_no_data_rule_covers_more_devices_than_the_status_lists(tmp_path) -> None:
+    """After a bridge restart, a silent site of 700 devices, one of 700 others, and an unseen device give one alarm
+    each.
+    """
     file, run_dir, first_s = tmp_path / "edgewater.toml", str(tmp_path / "run"), time.time() - 4000
     file.write_text(RULE + 'silent = "usual"\ntogether = "label.hall"\n' + ME.format("x"))
     names, silences = [f"{hall}-{number}" for hall in "ab" for number in range(700)], Silences()
@@ -207,7 +203,6 @@ def test_silence_among_more_devices_than_a_status_shows(tmp_path) -> None:
         ("Mon-Fri 18:00-07:00", "2026-01-03T05:00Z", "2026-01-05T05:00Z"),
     ],
 )
-def test_hours(text, inside, outside) -> None:
-    """In local time, summer and winter; Friday's night reaches into Saturday."""
+def test_schedule_uses_local_time_and_nights_extend_into_the_next_day(text, inside, outside) -> None:
     hours = Hours([text], ZoneInfo("Europe/Vienna"))
     assert [datetime.fromisoformat(at) in hours for at in (inside, outside)] == [True, False]

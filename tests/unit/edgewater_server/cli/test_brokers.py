@@ -1,4 +1,4 @@
-"""The commands of deploy: their options come from the settings, and nothing heavy is loaded to show them."""
+"""The commands `edgewater mqtt` and `edgewater kafka`: their settings, and that their parsers load no large library."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WORK = (
     "edgewater_server.kafka.jars.fetch_jars",
     "edgewater_server.ca.service.run",
 )  # fmt: skip
-"""What the commands below lead to."""
+"""The functions that the commands below call."""
 
 
 @pytest.mark.parametrize(
@@ -30,11 +30,10 @@ WORK = (
         (add_ca_commands, ["serve", "--dir", "d", "--port", "8444"], WORK[3], {"port": 8444}),
     ],
 )
-def test_each_command_does_its_own_work(
+def test_each_command_calls_its_handler_with_its_settings(
     monkeypatch: pytest.MonkeyPatch, add: Callable[[argparse.ArgumentParser], None], line: list[str], work: str,
     told: dict[str, int],
 ) -> None:  # fmt: skip
-    """And no other command's, with the settings of its command line."""
     done: list[tuple[str, tuple[Any, ...]]] = []
 
     def noted(name: str) -> Callable[..., int]:
@@ -52,8 +51,7 @@ def test_each_command_does_its_own_work(
         assert value in [getattr(one, setting, None) for one in given]
 
 
-def test_a_mosquitto_configuration_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
-    """`edgewater mqtt config` prints what Mosquitto can be started with."""
+def test_mqtt_config_prints_a_mosquitto_configuration(capsys: pytest.CaptureFixture[str]) -> None:
     parser = argparse.ArgumentParser()
     add_mqtt_commands(parser)
     arguments = parser.parse_args(["config", "--port", "1884"])
@@ -61,8 +59,7 @@ def test_a_mosquitto_configuration_is_printed(capsys: pytest.CaptureFixture[str]
     assert "listener 1884 127.0.0.1" in capsys.readouterr().out
 
 
-def test_the_commands_load_no_broker() -> None:
-    """In a fresh interpreter, importing edgewater_server.cli.brokers loads neither amqtt nor asyncio."""
+def test_importing_the_commands_loads_neither_amqtt_nor_asyncio() -> None:
     code = "import sys, edgewater_server.cli.brokers; print([m for m in ('amqtt', 'asyncio') if m in sys.modules])"
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert result.stdout.strip() == "[]"

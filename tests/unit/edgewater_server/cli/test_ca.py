@@ -1,4 +1,4 @@
-"""The commands `edgewater ca` and `edgewater enroll`: what they print, and what they refuse."""
+"""The output and the errors of `edgewater ca` and `edgewater enroll`."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from edgewater.cli.main import main
 from edgewater.tls.enrollment_messages import Token
 
 
-def test_from_nothing_to_a_token(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The token alone is on standard output; who has one is listed, without it."""
+def test_enroll_prints_only_the_token_and_list_does_not_reveal_it(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     ca = str(tmp_path / "ca")
     assert main(["ca", "list", "--dir", ca]) == 1
     assert f"edgewater ca init --dir {ca}" in capsys.readouterr().err
@@ -38,8 +39,7 @@ def test_from_nothing_to_a_token(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert main(["ca", "revoke", "pump-7", "--dir", ca]) == 0
 
 
-def test_a_token_that_is_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Half a token is refused before anything is made, and not repeated in the error."""
+def test_truncated_token_is_rejected_without_being_echoed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["agent", "enroll", "edgewater-1-secret", "--identity", str(tmp_path / "identity")]) == 1
     err = capsys.readouterr().err
     assert "copy all that `edgewater enroll` printed" in err

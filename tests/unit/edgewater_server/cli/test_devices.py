@@ -1,4 +1,4 @@
-"""All devices in one list: those that are heard, and those that only the tables know."""
+"""`edgewater devices`, which combines the devices that bridges report with those that are only in the tables."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _run(*arguments: str) -> int:
 
 @pytest.fixture
 def stack(tmp_path: Path) -> Path:
-    """A lake with rows of two devices, and a bridge that hears one of them and two others."""
+    """Provide a lake with rows of two devices, and a bridge that reports one of them and two others."""
     with lake.open(tmp_path / "lake", create=True) as here:
         for device in ("cellar", "imported"):
             rows = readings(3, device=device)
@@ -42,8 +42,9 @@ def stack(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_silent_devices_come_first_then_those_with_a_problem(stack: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """With when they were seen, how many rows, of what; those of imported files are in the list, and not silent."""
+def test_devices_lists_silent_ones_first_then_those_with_a_problem(
+    stack: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert _run("--dir", str(stack)) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[0].split() == ["DEVICE", "SEEN", "ROWS", "READINGS", "TROUBLE"]
@@ -57,15 +58,15 @@ def test_silent_devices_come_first_then_those_with_a_problem(stack: Path, capsys
     assert found[2]["readings"]
 
 
-def test_where_nothing_was_sent_it_says_what_to_do(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """No lake yet is no error."""
+def test_devices_without_a_lake_succeeds_and_suggests_next_steps(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "run").mkdir()
     assert _run("--dir", str(tmp_path)) == 0
     assert "edgewater import" in capsys.readouterr().out
 
 
-def test_of_very_many_rows_the_newest_are_read(stack: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And it says from when on."""
+def test_large_lake_is_read_only_since_a_reported_time(stack: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.devices.last_seen.ROWS_READ_MAX", 1)
     with lake.open(stack / "lake") as here:
         devices, since = seen_devices(here.snapshot())

@@ -1,4 +1,4 @@
-"""The parts' logs as one: in the order of time, each line with its part, in little memory."""
+"""`edgewater logs`, which merges the services' logs in time order using little memory."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _run(*arguments: str) -> int:
 
 @pytest.fixture
 def run_dir(tmp_path: Path) -> Path:
-    """Two parts; one has a traceback, and an older log."""
+    """Provide the logs of two services. One has a traceback and a rotated log."""
     run = tmp_path / "run"
     run.mkdir()
     (run / "bridge.log").write_text(
@@ -34,8 +34,9 @@ def run_dir(tmp_path: Path) -> Path:
     return run
 
 
-def test_lines_of_all_parts_are_in_the_order_of_time(run_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A traceback stays with its line, and nothing in a log moves the cursor."""
+def test_logs_are_merged_in_time_order_with_tracebacks_attached_and_escaped(
+    run_dir: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert _run("--dir", str(run_dir.parent)) == 0
     assert capsys.readouterr().out == (
         "2026-01-01 12:00:01  bridge  INFO connected\n"
@@ -47,8 +48,9 @@ def test_lines_of_all_parts_are_in_the_order_of_time(run_dir: Path, capsys: pyte
     )
 
 
-def test_some_parts_or_a_time_can_be_chosen(run_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """With `--since` older logs count, too; a part that there is not is an error with those that there are."""
+def test_logs_filters_by_service_and_time_and_rejects_an_unknown_service(
+    run_dir: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert _run("--dir", str(run_dir.parent), "bridge", "--since", "36500d") == 0
     assert "worker" not in capsys.readouterr().out
     assert next(since(run_dir, ["worker"], "")).text.endswith("began")
@@ -58,8 +60,7 @@ def test_some_parts_or_a_time_can_be_chosen(run_dir: Path, capsys: pytest.Captur
         _run("--dir", str(run_dir.parent), "birdge")
 
 
-def test_what_comes_is_followed(run_dir: Path) -> None:
-    """Half a line waits for its end; a log that begins anew is read from its beginning, a new part's, too."""
+def test_follow_handles_partial_lines_rotated_logs_and_new_services(run_dir: Path) -> None:
     follower = Follower(run_dir, [])
     assert list(follower.new()) == []
     with (run_dir / "bridge.log").open("a") as log:
@@ -79,5 +80,5 @@ def test_a_long_log_is_read_only_as_far_as_its_lines_are_consumed(run_dir: Path)
     assert sum(1 for _ in since(run_dir, ["worker", "bridge"], "2026-01-01 12:00:02")) == 160_001
     lines = since(run_dir, ["worker"], "2026-01-01 12:00:02")
     next(lines)
-    log.write_text("")  # Whatever still comes was read ahead.
+    log.write_text("")  # Any line that is yielded after this was read ahead.
     assert sum(1 for _ in lines) < 10_000

@@ -1,4 +1,4 @@
-"""`edgewater status` on directories: what it reads, what it prints, and how it ends."""
+"""`edgewater status`: the files that it reads, its output, and its exit status."""
 
 from __future__ import annotations
 
@@ -30,8 +30,7 @@ def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(status_cli, "SAMPLE_S", 0.01)
 
 
-def test_files_that_are_no_status_are_left_out(tmp_path: Path) -> None:
-    """Too large, cut off, of another kind, with a wrong pid: the rest is shown."""
+def test_status_skips_oversized_truncated_and_foreign_files(tmp_path: Path) -> None:
     run = tmp_path / "run"
     StatusFile(run, "log").write(port=1)
     (run / "large.json").write_text('{"pid": 1, "x": "' + "x" * STATUS_BYTES_MAX + '"}')
@@ -46,10 +45,9 @@ def test_files_that_are_no_status_are_left_out(tmp_path: Path) -> None:
     assert (found.memory_bytes["log"] or 0) > 0
 
 
-def test_the_json_document_is_one_and_has_no_lake_where_there_is_none(
+def test_status_json_has_stable_keys_and_reports_a_missing_lake(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Its names are stable; why the lake cannot be read is in it."""
     StatusFile(tmp_path / "run", "log").write(port=1)
     assert _run("--dir", str(tmp_path), "--json") == 0
     document = json.loads(capsys.readouterr().out)
@@ -63,23 +61,20 @@ def test_the_json_document_is_one_and_has_no_lake_where_there_is_none(
     )
 
 
-def test_nothing_that_runs_is_status_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """With one line that says so."""
+def test_status_exits_with_1_if_nothing_is_running(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "run").mkdir()
     assert _run("--dir", str(tmp_path)) == 1
     assert f"problem: nothing runs in {tmp_path}" in capsys.readouterr().out
 
 
-def test_a_directory_that_does_not_exist_says_how_to_start_one(tmp_path: Path) -> None:
-    """The name and the command."""
+def test_status_of_a_missing_directory_suggests_up(tmp_path: Path) -> None:
     with pytest.raises(StopError, match=r"nix does not exist; start one: edgewater up --dir .*nix"):
         _run("--dir", str(tmp_path / "nix"))
 
 
-def test_watching_goes_on_until_interrupted(
+def test_watch_prints_one_json_line_per_poll_until_interrupted(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One document a look, each in a line of its own."""
     StatusFile(tmp_path / "run", "log").write(port=1)
     looks = iter([None, None])
 
@@ -98,10 +93,9 @@ def test_watching_goes_on_until_interrupted(
 
 
 @pytest.mark.parametrize(("terminal", "again"), [(True, True), (True, False), (False, True)])
-def test_only_a_terminal_that_is_watched_is_cleared(
+def test_screen_is_cleared_only_with_watch_on_a_terminal(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, terminal: bool, again: bool
 ) -> None:
-    """What somebody did before `edgewater status` stays on the screen."""
     (tmp_path / "run").mkdir()
     _run("--dir", str(tmp_path), "--json")
     document = json.loads(capsys.readouterr().out)
@@ -111,10 +105,9 @@ def test_only_a_terminal_that_is_watched_is_cleared(
     assert capsys.readouterr().out.startswith("\x1b[H\x1b[2J") is (terminal and again)
 
 
-def test_colours_are_for_terminals_whose_user_wants_them(
+def test_terminal_output_is_coloured_unless_no_color_is_set(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """NO_COLOR says that they are not wanted."""
     (tmp_path / "run").mkdir()
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.delenv("NO_COLOR", raising=False)

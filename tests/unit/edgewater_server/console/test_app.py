@@ -1,4 +1,4 @@
-"""The console's addresses without a server: who is answered, what the pages get, and the bounds of a question."""
+"""The console's routes, without a server: access checks, the data of each page, and the limits of queries."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ FORMULA = '=cmd|"/c calc"!A0'
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A lake with 1,000 rows of two devices."""
+    """Provide a lake with 1,000 rows of two devices."""
     directory = tmp_path_factory.mktemp("made") / "lake"
     with lake.open(directory, create=True) as here:
         for device in ("cellar", FORMULA):
@@ -53,7 +53,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def directory(tmp_path: Path, made: Path) -> Path:
-    """That lake, and a bridge that hears one of its devices and a silent one."""
+    """Provide that lake, and a bridge that reports one of its devices and a silent one."""
     shutil.copytree(made, tmp_path / "lake")
     now_s = time.time()
     devices: list[dict[str, Any]] = [
@@ -67,18 +67,17 @@ def directory(tmp_path: Path, made: Path) -> Path:
 
 @pytest.fixture
 def page(directory: Path) -> Iterator[TestClient]:
-    """A page of the console."""
+    """Provide an HTTP client for the console."""
     with TestClient(Console(Watch(directory)).app, base_url="http://127.0.0.1:8088") as client:
         yield client
 
 
 def asked(page: TestClient, sql: str, what: str = "ask") -> Any:
-    """What a question brings."""
+    """Post a query and return the response."""
     return page.post(f"/api/{what}", json={"sql": sql})
 
 
-def test_only_pages_of_this_machine_are_answered(page: TestClient) -> None:
-    """A name of somebody else that points here is refused, and so are other sites' pages, but for plain links."""
+def test_foreign_host_names_and_cross_site_requests_are_rejected_except_links(page: TestClient) -> None:
     assert page.get("/").status_code == 200
     assert page.get("/", headers={"host": "localhost:9000"}).status_code == 200
     for host in ("rebound.example:8088", "127.0.0.1.rebound.example", "", "[", "192.0.2.1:8088"):
@@ -92,8 +91,7 @@ def test_only_pages_of_this_machine_are_answered(page: TestClient) -> None:
         assert page.post("/api/ask", json={"sql": "FROM readings"}, headers=headers).status_code == 403
 
 
-def test_every_answer_forbids_what_pages_do_not_need(page: TestClient) -> None:
-    """Scripts and styles come from files alone; errors say so, too."""
+def test_every_response_has_the_security_headers(page: TestClient) -> None:
     for answer in (page.get("/"), page.get("/nix"), page.get("/", headers={"host": "x"}), page.get("/api/series")):
         policy = answer.headers["content-security-policy"]
         assert "default-src 'none'" in policy
@@ -105,14 +103,12 @@ def test_every_answer_forbids_what_pages_do_not_need(page: TestClient) -> None:
         assert text.count("<script") == text.count('<script src="')
 
 
-def test_a_question_is_no_get(page: TestClient) -> None:
-    """Nor is anything else changed or asked by an address alone."""
+def test_routes_reject_the_wrong_http_method(page: TestClient) -> None:
     assert page.get("/api/ask", params={"sql": "FROM readings"}).status_code == 404
     assert page.post("/api/devices").status_code == 405
 
 
-def test_the_overview_names_what_status_names(page: TestClient, directory: Path) -> None:
-    """The silent device with a link to it, as text; and since when only for what came while we looked."""
+def test_overview_lists_the_same_problems_as_status(page: TestClient, directory: Path) -> None:
     found = page.get("/api/overview").json()
     silent = next(one for one in found["needs"] if one["device"])
     assert (silent["device"], silent["title"], silent["level"]) == ("<b>attic", "device <b>attic is silent", "warn")
@@ -121,8 +117,7 @@ def test_the_overview_names_what_status_names(page: TestClient, directory: Path)
     assert [one["name"] for one in found["parts"]] == ["bridge"]
 
 
-def test_what_comes_while_somebody_looks_has_a_time(directory: Path) -> None:
-    """And what was there before has none."""
+def test_only_problems_that_appear_after_the_first_poll_have_a_start_time(directory: Path) -> None:
     watch = Watch(directory)
     watch.look()
     StatusFile(directory / "run", "bridge").write(durable_rows=500, ready=False, mqtt="away", log="here")
@@ -132,16 +127,14 @@ def test_what_comes_while_somebody_looks_has_a_time(directory: Path) -> None:
     assert abs(found["bridge does not work"] - time.time()) < 60
 
 
-def test_where_there_is_no_stack_the_page_says_how_to_start_one(tmp_path: Path) -> None:
-    """Not an error that nobody understands."""
+def test_overview_without_a_stack_suggests_up(tmp_path: Path) -> None:
     watch = Watch(tmp_path)
     assert "edgewater up --dir" in watch.overview()["nothing"]
     with TestClient(Console(watch).app, base_url="http://127.0.0.1") as page:
         assert "there is no lake" in asked(page, "FROM readings").json()["error"]
 
 
-def test_troubles_come_worst_first() -> None:
-    """A part that is down before a device that is silent."""
+def test_problems_list_a_stopped_service_before_a_silent_device() -> None:
     device = {
         "device": "a",
         "part": "bridge",
@@ -161,8 +154,7 @@ def test_troubles_come_worst_first() -> None:
     ]  # fmt: skip
 
 
-def test_devices_are_found_by_name_reading_and_state(page: TestClient) -> None:
-    """With how many there are in each state, and only so many at once."""
+def test_device_search_filters_by_name_reading_and_state(page: TestClient) -> None:
     found = page.get("/api/devices").json()
     assert found["states"] == {"": 3, "trouble": 1, "silent": 1}
     assert found["devices"][0]["device"] == "<b>attic"
@@ -173,8 +165,8 @@ def test_devices_are_found_by_name_reading_and_state(page: TestClient) -> None:
     assert page.get("/api/devices?rows=x").json() == {"error": "rows='x' is not a number"}
 
 
-def test_pages_have_the_last_list_while_a_new_one_is_made(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only the first one waits, or who comes long after the others; an error is told to who asks next."""
+def test_expired_device_list_is_served_while_it_is_rebuilt(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the first request waits, or one after a long pause. If a rebuild fails, the next request gets the error."""
     began, go_on, names = Event(), Event(), iter(["first", "second"])
 
     def made(_: Path) -> tuple[list[dict[str, Any]], None]:
@@ -200,15 +192,13 @@ def test_pages_have_the_last_list_while_a_new_one_is_made(directory: Path, monke
         devices.all()
 
 
-def test_a_device_has_its_last_values(page: TestClient) -> None:
-    """The last of each reading by its time; one that never sent is not found."""
+def test_device_returns_its_latest_values_or_404(page: TestClient) -> None:
     found = page.get("/api/device", params={"id": "cellar"}).json()
     assert [(one["name"], one["value"]) for one in found["values"]] == [("a", 498.0), ("b", 499.0)]
     assert page.get("/api/device", params={"id": "nix"}).status_code == 404
 
 
-def test_listed_devices_have_their_last_values(page: TestClient) -> None:
-    """Of the same question as the list; a device without numbers has none."""
+def test_values_returns_the_latest_numbers_of_the_listed_devices(page: TestClient) -> None:
     found = page.get("/api/values").json()
     assert found == {"cellar": {"a": 498.0, "b": 499.0}, FORMULA: {"a": 498.0, "b": 499.0}}
     assert list(page.get("/api/values?q=cell").json()) == ["cellar"]
@@ -216,8 +206,7 @@ def test_listed_devices_have_their_last_values(page: TestClient) -> None:
 
 
 @pytest.mark.parametrize(("points", "step"), [(1, 900), (3, 300), (7, 120), (50, 15), (100, 10), (800, 1)])
-def test_sums_are_the_same_at_every_zoom(page: TestClient, points: int, step: int) -> None:
-    """Seconds from the rows, longer steps from the minutes: count, sum, lowest and highest never change."""
+def test_series_totals_are_equal_at_every_zoom_level(page: TestClient, points: int, step: int) -> None:
     answer = page.get(
         "/api/series", params={"device": "cellar", "from": START_S, "to": START_S + 600, "points": points}
     )
@@ -229,7 +218,7 @@ def test_sums_are_the_same_at_every_zoom(page: TestClient, points: int, step: in
 
 
 def steps_are_those_of_the_rows(page: TestClient, here: lake.Lake) -> bool:
-    """Of charts with steps of hours that begin and end within an hour, in the same one, or not."""
+    """Compare hourly buckets with the raw rows, for ranges with and without partial hours."""
     for start, end in ((0, 2 * DAY_S), (1234, 2 * DAY_S - 7200), (-840, 3 * 3600 - 840), (100, 2700), (70_000, 90_000)):
         between = [(START_S + at) // 60 * 60 for at in (start, end)]
         asked: dict[str, str | int] = {
@@ -250,8 +239,9 @@ def steps_are_those_of_the_rows(page: TestClient, here: lake.Lake) -> bool:
 
 
 @pytest.mark.slow
-def test_long_steps_are_those_of_the_rows_whatever_changes(directory: Path, page: TestClient) -> None:
-    """What is kept of files is right after late rows, after maintenance and after removals, too."""
+def test_cached_buckets_match_the_rows_after_late_rows_maintenance_and_deletion(
+    directory: Path, page: TestClient
+) -> None:
     with lake.open(directory / "lake") as here:
         assert steps_are_those_of_the_rows(page, here)
         for seq, late_s in enumerate((0, -DAY_S, 600, 2 * DAY_S - 3600, -1800, 3600), start=2):
@@ -268,8 +258,7 @@ def test_long_steps_are_those_of_the_rows_whatever_changes(directory: Path, page
         assert steps_are_those_of_the_rows(page, here)
 
 
-def test_where_rows_were_removed_minutes_are_shown(directory: Path, page: TestClient) -> None:
-    """A chart of fine steps is not empty because the rows behind it are gone."""
+def test_series_falls_back_to_minutes_if_raw_rows_were_deleted(directory: Path, page: TestClient) -> None:
     with lake.open(directory) as here, here.transaction() as change:
         change.delete("readings", where="value < 100")
     found = page.get("/api/series", params={"device": "cellar", "from": START_S, "to": START_S + 600}).json()
@@ -280,23 +269,20 @@ def test_where_rows_were_removed_minutes_are_shown(directory: Path, page: TestCl
 @pytest.mark.parametrize(
     "times", [{}, {"from": "5", "to": "4"}, {"from": "nan", "to": "4"}, {"from": "0", "to": "1e14"}]
 )
-def test_a_time_that_is_none_is_refused(page: TestClient, times: dict[str, str]) -> None:
-    """With a sentence."""
+def test_series_rejects_an_invalid_time_range(page: TestClient, times: dict[str, str]) -> None:
     answer = page.get("/api/series", params={"device": "cellar", **times})
     assert answer.status_code == 400
     assert answer.json()["error"]
 
 
-def test_an_answer_shows_the_first_rows_and_counts_all(page: TestClient) -> None:
-    """As text, with its columns; two of one name stay two."""
+def test_query_returns_the_first_rows_as_strings_and_counts_all(page: TestClient) -> None:
     found = asked(page, "SELECT value, value, device FROM readings WHERE device = 'cellar' ORDER BY ts").json()
     assert [column["name"] for column in found["columns"]][2] == "device"
     assert (len(found["rows"]), found["count"], found["more"]) == (100, 500, False)
     assert found["rows"][7] == ["7", "7", "cellar"]
 
 
-def test_an_answer_over_time_is_a_chart(page: TestClient) -> None:
-    """A plot for each number, a line for each text beside it, in the order of time whatever the rows' is."""
+def test_query_with_time_and_numbers_returns_a_chart_in_time_order(page: TestClient) -> None:
     sql = "SELECT ts, seq, name, value, -value AS other FROM readings WHERE device = 'cellar' ORDER BY ts DESC"
     chart = asked(page, sql).json()["chart"]
     assert [(plot["name"], [line["name"] for line in plot["lines"]]) for plot in chart["plots"]] == [
@@ -315,13 +301,11 @@ def test_an_answer_over_time_is_a_chart(page: TestClient) -> None:
         "SELECT DATE '2024-01-01' AS day, 1 AS one WHERE false",
     ],
 )  # fmt: skip
-def test_what_is_nothing_over_time_is_no_chart(page: TestClient, sql: str) -> None:
-    """Without a time, without numbers, or of one moment only."""
+def test_query_without_a_time_series_returns_no_chart(page: TestClient, sql: str) -> None:
     assert asked(page, sql).json()["chart"]["plots"] == []
 
 
-def test_lines_that_nobody_could_tell_apart_are_counted(page: TestClient) -> None:
-    """Twelve are drawn."""
+def test_query_chart_draws_twelve_lines_and_counts_the_rest(page: TestClient) -> None:
     sql = "SELECT ts, (value % 20)::VARCHAR AS kind, value FROM readings WHERE device = 'cellar'"
     chart = asked(page, sql).json()["chart"]
     assert (len(chart["plots"][0]["lines"]), chart["left_out"]) == (12, 8)
@@ -336,23 +320,22 @@ def test_lines_that_nobody_could_tell_apart_are_counted(page: TestClient) -> Non
         ("", "one SELECT"),
     ],
 )
-def test_a_question_that_cannot_be_answered_says_why(page: TestClient, sql: str, words: str) -> None:
-    """In the words of `edgewater query`."""
+def test_invalid_query_returns_the_command_line_error_message(page: TestClient, sql: str, words: str) -> None:
     answer = asked(page, sql)
     assert answer.status_code == 400
     assert words in answer.json()["error"]
 
 
-def test_a_question_ends_after_its_time(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And says so."""
+def test_slow_query_times_out_with_a_message(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(query_api, "TIMEOUT_S", 0.3)
     answer = asked(page, "SELECT sum(a.value * b.value * c.value) FROM readings a, readings b, readings c, readings d")
     assert answer.status_code == 400
     assert "0.3 s" in answer.json()["error"]
 
 
-def test_a_download_has_all_rows_and_no_formula(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that would be too long is refused, never cut."""
+def test_csv_has_all_rows_escapes_formulas_and_is_rejected_if_too_long(
+    page: TestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     answer = asked(page, "SELECT device, value FROM readings ORDER BY device", "csv")
     rows = pyarrow.csv.read_csv(io.BytesIO(answer.content))
     assert rows.num_rows == 1000
@@ -362,16 +345,14 @@ def test_a_download_has_all_rows_and_no_formula(page: TestClient, monkeypatch: p
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[]", b'{"sql": 5}', b"sql=FROM+readings", b"[" * 100_000])
-def test_a_body_that_is_no_question_is_refused(page: TestClient, body: bytes) -> None:
-    """With what one looks like."""
+def test_query_rejects_a_malformed_or_oversized_body(page: TestClient, body: bytes) -> None:
     answer = page.post("/api/ask", content=body)
     assert answer.status_code == 400
     assert "send the query as JSON" in answer.json()["error"]
     assert "exceeds its limit" in page.post("/api/ask", content=b"x" * 1_100_000).json()["error"]
 
 
-def test_dead_letters_are_together_by_their_reason(tmp_path: Path) -> None:
-    """The newest first, with one as it came; where there are none, that is no error."""
+def test_jobs_groups_dead_letters_by_reason_newest_first(tmp_path: Path) -> None:
     landed_lake(tmp_path / "lake")
     with TestClient(Console(Watch(tmp_path)).app, base_url="http://127.0.0.1") as page:
         found = page.get("/api/jobs").json()["letters"]
@@ -382,6 +363,5 @@ def test_dead_letters_are_together_by_their_reason(tmp_path: Path) -> None:
         assert "there is no dead letter" in page.get("/api/letter", params={"id": "nix"}).json()["error"]
 
 
-def test_without_dead_letters_the_page_says_so(page: TestClient) -> None:
-    """An empty list."""
+def test_jobs_without_dead_letters_returns_empty_lists(page: TestClient) -> None:
     assert page.get("/api/jobs").json() == {"jobs": [], "letters": {"groups": [], "shown": 0, "count": 0}}

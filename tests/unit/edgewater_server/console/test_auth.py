@@ -1,4 +1,4 @@
-"""Who gets into the console, who may change something there, and when that ends."""
+"""Console sign-in, roles, sessions and the users file."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ HOST = "pi4.local"
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hashes that cost nothing, and no pause after a wrong password."""
+    """Make password hashing cheap, and remove the delay after a wrong password."""
     monkeypatch.setattr(users, "_COST", {"n": 2, "r": 1, "p": 1})
     monkeypatch.setattr(access, "PAUSE_S", 0.0)
 
 
 def page_of(directory: Path, url: str = f"https://{HOST}:8088") -> TestClient:
-    """A browser before a console that other machines reach, or this one alone."""
+    """Return an HTTP client for a console that is either reachable from other machines or local only."""
     app = Console(Watch(directory)).app
     app.names = (*HERE, HOST)
     app.access = Access(Users(directory), elsewhere=url.startswith("https"))
@@ -46,7 +46,7 @@ def page_of(directory: Path, url: str = f"https://{HOST}:8088") -> TestClient:
 
 @pytest.fixture
 def page(tmp_path: Path) -> Iterator[TestClient]:
-    """Of a console where anna may change and guest may look."""
+    """Provide a client for a console with the editor anna and the viewer guest."""
     set_password(tmp_path, "anna", WORDS)
     set_password(tmp_path, "guest", WORDS, "look")
     with page_of(tmp_path) as client:
@@ -54,12 +54,11 @@ def page(tmp_path: Path) -> Iterator[TestClient]:
 
 
 def sign_in(page: TestClient, name: str, password: str = WORDS) -> Any:
-    """The answer."""
+    """Sign in and return the response."""
     return page.post("/api/session", json={"name": name, "password": password})
 
 
-def test_without_a_session_pages_lead_to_signing_in_and_data_is_refused(page: TestClient) -> None:
-    """The page that was asked for comes along; what the sign-in page needs is there."""
+def test_without_a_session_pages_redirect_to_sign_in_and_data_returns_401(page: TestClient) -> None:
     answer = page.get("/charts.html?d=a%26b&r=x")
     assert (answer.status_code, answer.headers["location"]) == (
         303,
@@ -73,8 +72,7 @@ def test_without_a_session_pages_lead_to_signing_in_and_data_is_refused(page: Te
         assert page.get(path).status_code == 200, path
 
 
-def test_a_session_lasts_until_somebody_signs_out(page: TestClient) -> None:
-    """Its cookie is for the browser alone; the old one is good for nothing."""
+def test_session_has_a_protected_cookie_and_ends_at_sign_out(page: TestClient) -> None:
     answer = sign_in(page, "anna")
     assert answer.json() == page.get("/api/me").json() == {"user": "anna", "role": "change"}
     cookie = answer.headers["set-cookie"]
@@ -84,8 +82,7 @@ def test_a_session_lasts_until_somebody_signs_out(page: TestClient) -> None:
     assert page.get("/api/me", headers={"cookie": cookie.partition(";")[0]}).status_code == 401
 
 
-def test_who_may_look_changes_nothing(page: TestClient) -> None:
-    """Questions are no change; everything else that is no GET is one, whether there is such an address or not."""
+def test_viewer_can_query_but_cannot_send_other_modifying_requests(page: TestClient) -> None:
     sign_in(page, "guest")
     assert page.get("/api/me").json() == {"user": "guest", "role": "look"}
     assert page.get("/api/overview").status_code == 200
@@ -98,8 +95,9 @@ def test_who_may_look_changes_nothing(page: TestClient) -> None:
     assert role_needed("GET", "/signin.html/../index.html") == "look"
 
 
-def test_a_wrong_name_is_answered_as_a_wrong_password(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With as many hashes, too."""
+def test_unknown_user_gets_the_same_response_and_hashing_as_a_wrong_password(
+    page: TestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hashed: list[str] = []
     real = users._scrypt
     monkeypatch.setattr(users, "_scrypt", lambda *given: hashed.append("") or real(*given))
@@ -109,8 +107,9 @@ def test_a_wrong_name_is_answered_as_a_wrong_password(page: TestClient, monkeypa
     assert answers[0].json() == answers[1].json() == {"error": "the name or the password is wrong"}
 
 
-def test_tries_are_bounded(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Then the right password has to wait as well, and costs no hash; who is signed in notices nothing."""
+def test_too_many_failures_block_sign_in_but_not_existing_sessions(
+    page: TestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     sign_in(page, "anna")
     for _ in range(access.FAILURES_MAX):
         assert sign_in(page, "guest", "wrong").status_code == 401
@@ -121,8 +120,7 @@ def test_tries_are_bounded(page: TestClient, monkeypatch: pytest.MonkeyPatch) ->
     assert page.get("/api/me").status_code == 200
 
 
-def test_only_so_many_wait_for_their_turn(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next one is told to come back."""
+def test_sign_in_is_rejected_if_too_many_are_waiting(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access, "WAITING_MAX", 0)
     assert "in a few seconds" in sign_in(page, "anna").json()["error"]
 
@@ -130,16 +128,14 @@ def test_only_so_many_wait_for_their_turn(page: TestClient, monkeypatch: pytest.
 @pytest.mark.parametrize(
     "body", [b"", b"[]", b'{"name": "anna"}', b'{"name": 1, "password": ""}', b"[" * 4000, b"\xff"]
 )
-def test_what_is_no_sign_in_is_refused(page: TestClient, body: bytes) -> None:
-    """With what one looks like; one that is too long, too."""
+def test_sign_in_rejects_a_malformed_or_oversized_body(page: TestClient, body: bytes) -> None:
     for sent in (body, body + b" " * 5000):
         answer = page.post("/api/session", content=sent)
         assert answer.status_code == 400
         assert "to sign in send JSON" in answer.json()["error"]
 
 
-def test_other_sites_cannot_sign_anybody_in_or_out(page: TestClient) -> None:
-    """The checks of hosts and origins hold for the console's names elsewhere, and come first."""
+def test_cross_site_requests_cannot_sign_in_or_out(page: TestClient) -> None:
     for headers in ({"origin": "https://other.example"}, {"sec-fetch-site": "cross-site"}, {"host": "other.example"}):
         for method in ("POST", "DELETE"):
             assert page.request(method, "/api/session", headers=headers).status_code == 403
@@ -147,8 +143,9 @@ def test_other_sites_cannot_sign_anybody_in_or_out(page: TestClient) -> None:
     assert page.post("/api/session", headers={"origin": f"https://{HOST}:8088"}).status_code == 400
 
 
-def test_programs_send_their_password_with_each_request(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """For metrics and Grafana only; it is hashed once. A wrong one is asked for again."""
+def test_basic_auth_works_only_for_metrics_and_grafana_and_is_hashed_once(
+    page: TestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hashed: list[str] = []
     monkeypatch.setattr(access, "fits", lambda password, _: hashed.append(password) or password == WORDS)
     for _ in range(3):
@@ -166,8 +163,7 @@ def test_programs_send_their_password_with_each_request(page: TestClient, monkey
     assert sign_in(page, "guest").status_code == 200
 
 
-def test_a_new_password_and_a_removed_user_end_sessions_at_once(page: TestClient, tmp_path: Path) -> None:
-    """As does another role; other people's go on."""
+def test_new_password_new_role_or_removal_ends_only_that_users_sessions(page: TestClient, tmp_path: Path) -> None:
     sign_in(page, "anna")
     set_password(tmp_path, "guest", "another password")
     assert page.get("/api/me").status_code == 200
@@ -179,8 +175,7 @@ def test_a_new_password_and_a_removed_user_end_sessions_at_once(page: TestClient
     assert sign_in(page, "anna").status_code == 401
 
 
-def test_events_end_with_the_session(tmp_path: Path) -> None:
-    """A page that was open shows nothing new to somebody who may not look any more."""
+def test_event_stream_closes_when_its_session_ends(tmp_path: Path) -> None:
     set_password(tmp_path, "anna", WORDS)
     sent: list[Any] = []
 
@@ -208,8 +203,7 @@ def test_events_end_with_the_session(tmp_path: Path) -> None:
     assert not sent[-1].get("more_body")
 
 
-def test_this_machine_is_asked_only_where_there_are_users(tmp_path: Path) -> None:
-    """Nobody else comes in without one, also when the last one has gone."""
+def test_without_users_a_local_console_is_open_and_a_remote_one_is_locked(tmp_path: Path) -> None:
     with page_of(tmp_path, "http://127.0.0.1:8088") as here, page_of(tmp_path) as elsewhere:
         assert here.get("/api/me").json() == {"user": None, "role": "change"}
         assert elsewhere.get("/api/me").status_code == 401
@@ -222,8 +216,7 @@ def test_this_machine_is_asked_only_where_there_are_users(tmp_path: Path) -> Non
         assert elsewhere.get("/api/me").status_code == 401
 
 
-def test_users_that_cannot_be_read_open_nothing(tmp_path: Path) -> None:
-    """A console does not start with them; one that runs keeps those it had."""
+def test_malformed_users_file_prevents_start_and_keeps_the_previous_users(tmp_path: Path) -> None:
     set_password(tmp_path, "anna", WORDS)
     known = Users(tmp_path)
     (tmp_path / FILE).write_text("anna admin x\n")
@@ -232,8 +225,9 @@ def test_users_that_cannot_be_read_open_nothing(tmp_path: Path) -> None:
         Users(tmp_path)
 
 
-def test_passwords_are_kept_as_hashes_for_the_owner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Read from standard input; the role stays where none is given."""
+def test_password_command_stores_a_private_hash_and_keeps_the_role(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for words in (["--role", "look"], []):
         monkeypatch.setattr("sys.stdin", io.StringIO(f"{WORDS}\n"))
         assert main(["console", "password", "guest", "--dir", str(tmp_path), *words]) == 0
@@ -244,8 +238,7 @@ def test_passwords_are_kept_as_hashes_for_the_owner(tmp_path: Path, monkeypatch:
     assert read_users(tmp_path) == {}
 
 
-def test_a_password_is_asked_for_twice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """At a terminal; with two different ones nothing changes."""
+def test_password_prompt_changes_nothing_if_the_entries_differ(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     terminal = io.StringIO()
     monkeypatch.setattr(terminal, "isatty", lambda: True)
     monkeypatch.setattr("sys.stdin", terminal)
@@ -262,22 +255,19 @@ def test_a_password_is_asked_for_twice(tmp_path: Path, monkeypatch: pytest.Monke
     ("name", "password"),
     [("a b", WORDS), ("", WORDS), ("a:b", WORDS), ("a", "short"), ("a", "x" * 201), ("a", "two\nlines of it")],
 )
-def test_names_and_passwords_that_cannot_be(tmp_path: Path, name: str, password: str) -> None:
-    """Refused, and nothing is written."""
+def test_invalid_name_or_password_is_rejected_and_nothing_is_written(tmp_path: Path, name: str, password: str) -> None:
     with pytest.raises(RejectError):
         set_password(tmp_path, name, password)
     assert not list(tmp_path.iterdir())
 
 
-def test_letters_from_another_keyboard_are_the_same(tmp_path: Path) -> None:
-    """An umlaut may come as one character or two."""
+def test_password_matches_in_composed_and_decomposed_unicode(tmp_path: Path) -> None:
     user = set_password(tmp_path, "anna", "gr\u00fcne Wiese")
     assert users.fits("gru\u0308ne Wiese", user)
     assert not users.fits("grune Wiese", user)
 
 
-def test_up_says_where_the_console_is(tmp_path: Path) -> None:
-    """On this machine alone until somebody has a password, and then how others reach it."""
+def test_up_prints_a_remote_console_url_only_once_a_user_exists(tmp_path: Path) -> None:
     assert line(8088, tmp_path, "127.0.0.1") == "console http://127.0.0.1:8088"
     assert line(0, tmp_path, "127.0.0.1").endswith("pip install 'edgewater[console]'")
     said = line(8088, tmp_path, HOST)
@@ -295,8 +285,7 @@ steps = st.lists(
 
 
 @given(steps)
-def test_a_session_is_good_exactly_as_long_as_it_should_be(taken: list[tuple[str, int, float]]) -> None:
-    """Whatever people do, in any order: compared with a list of what is true."""
+def test_session_validity_matches_a_model_for_any_sequence_of_actions(taken: list[tuple[str, int, float]]) -> None:
     sessions, now_s = Sessions(), 0.0
     known = {"a": User("look", "0"), "b": User("change", "0")}
     good: dict[str, list[Any]] = {}
@@ -322,8 +311,7 @@ def test_a_session_is_good_exactly_as_long_as_it_should_be(taken: list[tuple[str
             good[token][2] = now_s
 
 
-def test_sessions_are_bounded() -> None:
-    """The one that was unused for longest goes; another user's stay."""
+def test_session_limit_drops_that_users_least_recently_used_session() -> None:
     sessions = Sessions()
     known = {"a": User("look", "0"), "b": User("look", "0")}
     sessions.begin("other", "b", known, 0)

@@ -1,4 +1,4 @@
-"""The console as Grafana's Infinity data source asks it: every query of the dashboard, and what a wrong one is told."""
+"""The routes for Grafana's Infinity data source: every query of the dashboard, and the errors for invalid ones."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PANELS = {panel["title"] or "figures": panel for panel in DASHBOARD["panels"]}
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A lake with 500 rows of each device, and a bridge that hears one, and another that is silent."""
+    """Provide a lake with 500 rows per device, and a bridge that reports one of these devices and a silent one."""
     directory = tmp_path_factory.mktemp("grafana")
     with lake.open(directory / "lake", create=True) as here:
         for device in DEVICES:
@@ -45,7 +45,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def client(directory: Path) -> Iterator[TestClient]:
-    """Infinity, with the console's address as its base URL."""
+    """Provide an HTTP client that stands in for Infinity."""
     console = Console(Watch(directory)).app
     with TestClient(console, base_url="http://127.0.0.1:8088", headers=HEADERS) as client:
         yield client
@@ -53,12 +53,12 @@ def client(directory: Path) -> Iterator[TestClient]:
 
 @pytest.fixture
 def board() -> Dashboard:
-    """Ten minutes of both devices and both readings."""
+    """Provide the dashboard with ten minutes of both devices and both readings selected."""
     return Dashboard(START_MS, START_MS + 600_000, {"device": DEVICES, "reading": ["a", "b"], "__interval_ms": "60000"})
 
 
 def rows_of(client: TestClient, address: str) -> list[dict[str, Any]]:
-    """What an address answers."""
+    """Return the rows that a URL responds with."""
     answer = client.get(address)
     assert answer.status_code == 200, answer.text
     found = answer.json()
@@ -66,8 +66,7 @@ def rows_of(client: TestClient, address: str) -> list[dict[str, Any]]:
     return found
 
 
-def test_every_panel_gets_its_columns(client: TestClient, board: Dashboard) -> None:
-    """Rows with the selected columns, in the types that the panel says; no variable is left in a request."""
+def test_every_panel_query_returns_its_columns_with_the_declared_types(client: TestClient, board: Dashboard) -> None:
     for title, panel in PANELS.items():
         (target,) = panel["targets"]
         address = board.address(target)
@@ -75,8 +74,7 @@ def test_every_panel_gets_its_columns(client: TestClient, board: Dashboard) -> N
         assert len(columns_of(rows_of(client, address), target)) == len(target["columns"]) > 0, title
 
 
-def test_the_variables_offer_devices_and_readings(client: TestClient, board: Dashboard) -> None:
-    """Names as they are, whatever is in them, and readings of the chosen devices."""
+def test_dashboard_variables_list_devices_and_their_readings(client: TestClient, board: Dashboard) -> None:
     found = {
         one["name"]: columns_of(rows_of(client, board.address(query)), query)
         for one in DASHBOARD["templating"]["list"]
@@ -87,8 +85,8 @@ def test_the_variables_offer_devices_and_readings(client: TestClient, board: Das
     assert found["reading"] == {"name": ["a", "b"]}
 
 
-def test_a_chart_is_what_the_consoles_is(client: TestClient, board: Dashboard) -> None:
-    """Every value counts once, in order of time, as Grafana's alerts demand; one panel has one reading."""
+def test_series_counts_every_value_once_in_time_order(client: TestClient, board: Dashboard) -> None:
+    """Grafana's alerting requires time order."""
     board.variables["reading"] = "a"
     (target,) = PANELS["$reading"]["targets"]
     rows = rows_of(client, board.address(target))
@@ -104,16 +102,15 @@ def test_a_chart_is_what_the_consoles_is(client: TestClient, board: Dashboard) -
     ]
 
 
-def test_an_alert_leaves_out_what_only_pages_know(client: TestClient, board: Dashboard) -> None:
-    """Grafana evaluates alerts without a page, so the interval is not put in."""
+def test_series_accepts_an_unexpanded_interval_variable(client: TestClient, board: Dashboard) -> None:
+    """Grafana evaluates alerts without a dashboard, so it does not fill in the interval."""
     del board.variables["__interval_ms"]
     (target,) = PANELS["$reading"]["targets"]
     assert "__interval_ms" in board.address(target)
     assert rows_of(client, board.address(target))
 
 
-def test_a_gap_is_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A row without values ends the line where some are missing that usually come."""
+def test_missing_values_produce_a_null_row_that_breaks_the_line(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def series(*_: Any) -> dict[str, Any]:
         one = {"name": "a", "at": [0, 20, 40, 200, 220], "count": [2] * 5, "sum": [3.0] * 4 + [None], "min": [1.0] * 5}
@@ -126,8 +123,7 @@ def test_a_gap_is_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
     ]  # fmt: skip
 
 
-def test_numbers_of_a_question_are_numbers(client: TestClient) -> None:
-    """Sums of whole numbers and decimals too; what JSON has no number for is null, and text stays text."""
+def test_query_returns_decimals_as_numbers_and_nan_as_null(client: TestClient) -> None:
     sql = "SELECT sum(seq) AS whole, 1.5 AS decimal, 'nan'::DOUBLE AS none, 'NaN' AS text, max(ts) AS at FROM readings"
     (row,) = rows_of(client, f"/grafana/query?sql={sql}")
     assert isinstance(row.pop("whole"), float)
@@ -135,8 +131,7 @@ def test_numbers_of_a_question_are_numbers(client: TestClient) -> None:
     assert row == {"decimal": 1.5, "none": None, "text": "NaN"}
 
 
-def test_panels_of_one_refresh_see_one_snapshot(directory: Path, client: TestClient) -> None:
-    """While rows land between their questions; the next refresh sees them."""
+def test_queries_with_the_same_refresh_id_read_the_same_snapshot(directory: Path, client: TestClient) -> None:
     count = "/grafana/query?sql=SELECT count(*) AS n FROM readings&refresh="
     before = rows_of(client, f"{count}1")
     with lake.open(directory / "lake") as here:
@@ -145,8 +140,8 @@ def test_panels_of_one_refresh_see_one_snapshot(directory: Path, client: TestCli
     assert rows_of(client, f"{count}2")[0]["n"] == rows_of(client, count)[0]["n"] == before[0]["n"] + 10
 
 
-def test_snapshots_are_kept_for_a_moment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Few of them, and not for long: who shows a fixed time sees new rows, too."""
+def test_snapshot_cache_is_limited_in_size_and_age(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without expiry, a dashboard with a fixed time range would never show new rows."""
     now_s = 0.0
     monkeypatch.setattr(grafana.time, "monotonic", lambda: now_s)
     made = iter(range(1000))
@@ -169,30 +164,27 @@ def test_snapshots_are_kept_for_a_moment(monkeypatch: pytest.MonkeyPatch) -> Non
         ("series?from=0&to=1" + "&device=x" * 21, "devices of one chart"),
     ],
 )
-def test_a_wrong_question_is_refused(client: TestClient, address: str, says: str) -> None:
-    """With the reason, by the guard of the console's own questions."""
+def test_invalid_request_returns_400_with_the_reason(client: TestClient, address: str, says: str) -> None:
     answer = client.get(f"/grafana/{address}")
     assert answer.status_code == 400
     assert says in answer.json()["error"]
 
 
-def test_a_question_reads_no_files(client: TestClient, tmp_path: Path) -> None:
-    """Only tables."""
+def test_query_cannot_read_files(client: TestClient, tmp_path: Path) -> None:
     (tmp_path / "own.csv").write_text("a\n1\n")
     answer = client.get(f"/grafana/query?sql=FROM read_csv('{tmp_path}/own.csv')")
     assert answer.status_code == 400
 
 
-def test_an_answer_that_is_too_large_is_refused(client: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would be kept in memory."""
+def test_oversized_query_result_is_rejected(client: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(grafana, "ANSWER_BYTES_MAX", 1000)
     answer = client.get("/grafana/query?sql=FROM readings")
     assert answer.status_code == 400
     assert "LIMIT" in answer.json()["error"]
 
 
-def test_metrics_and_files_are_there(client: TestClient, tmp_path: Path) -> None:
-    """As Prometheus and people fetch them; without a stack there are no metrics, so that Prometheus calls it down."""
+def test_metrics_dashboard_and_alert_rules_are_served(client: TestClient, tmp_path: Path) -> None:
+    """Without a stack there must be no metrics, so that Prometheus reports the target as down."""
     metrics = client.get("/metrics")
     assert metrics.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
     assert 'edgewater_bridge_rows_total{part="bridge"} 500\n' in metrics.text

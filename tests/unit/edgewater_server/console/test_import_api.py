@@ -1,4 +1,4 @@
-"""A file that comes with the browser: what the page shows of it, what it refuses, and that it is not kept."""
+"""File uploads in the console: the preview, the rejections, and the cleanup."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ OPEN = b"time,t\n03/04/2024 10:00,1.5\n04/04/2024 10:00,1.6\n"
 
 @pytest.fixture
 def page(tmp_path: Path) -> Iterator[TestClient]:
-    """The console of a directory where nothing runs."""
+    """Provide a client for the console of a directory in which nothing is running."""
     (tmp_path / "run").mkdir()
     with TestClient(Console(Watch(tmp_path)).app, base_url="http://127.0.0.1") as client:
         yield client
 
 
 def come(page: TestClient, name: str, content: bytes) -> str:
-    """Bring a file; the id of it."""
+    """Upload a file and return its id."""
     announced = page.post("/api/do/file", json={"name": name, "bytes": len(content)})
     assert announced.status_code == 200, announced.text
     identifier: str = announced.json()["id"]
@@ -46,7 +46,7 @@ def come(page: TestClient, name: str, content: bytes) -> str:
 
 
 def settled(page: TestClient, identifier: str) -> Any:
-    """How it is when nothing is at work on it."""
+    """Wait until the file's preview or import has finished, and return its progress."""
 
     def found() -> Any:
         now = page.get(f"/api/import/{identifier}").json()
@@ -55,8 +55,7 @@ def settled(page: TestClient, identifier: str) -> Any:
     return until(found, what="the end of the work")
 
 
-def test_what_was_understood_stands_beside_what_the_file_says(page: TestClient, tmp_path: Path) -> None:
-    """Each column with its first value, what it is and what lands; and lines that cannot be read."""
+def test_preview_shows_raw_and_imported_values_and_unreadable_lines(page: TestClient, tmp_path: Path) -> None:
     now = settled(page, come(page, "Keller 7.csv", CELLAR))
     found = now["found"]
     assert [(one["first"], one["meaning"], one["lands"], one["unit"]) for one in found["columns"]] == [
@@ -71,8 +70,7 @@ def test_what_was_understood_stands_beside_what_the_file_says(page: TestClient, 
     assert now["command"] == f"edgewater import 'Keller 7.csv' --dir {tmp_path}"
 
 
-def test_a_column_can_name_the_devices(page: TestClient) -> None:
-    """What is said on the page is an option of the command, and the file is read again with it."""
+def test_device_column_option_updates_the_preview_and_the_command(page: TestClient) -> None:
     identifier = come(page, "keller.csv", CELLAR)
     settled(page, identifier)
     said = {"device_column": "Anlage", "timezone": "Europe/Berlin", "columns": ["Temperatur (°C)"]}
@@ -83,8 +81,7 @@ def test_a_column_can_name_the_devices(page: TestClient) -> None:
     assert "--device-column=Anlage --timezone=Europe/Berlin '--columns=Temperatur (°C)'" in now["command"]
 
 
-def test_what_only_a_person_knows_is_asked(page: TestClient) -> None:
-    """With each answer's rows; nothing can be imported before."""
+def test_ambiguous_date_format_must_be_answered_before_the_import(page: TestClient) -> None:
     identifier = come(page, "a.csv", OPEN)
     question = settled(page, identifier)["found"]["question"]
     assert "no row says which is day and month" in question["subject"]
@@ -96,8 +93,7 @@ def test_what_only_a_person_knows_is_asked(page: TestClient) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"\x00\x01\x02", b"hello\n", b"PK\x03\x04broken"])
-def test_a_file_that_is_no_table_is_refused_in_the_words_of_the_command(page: TestClient, content: bytes) -> None:
-    """And the page goes on."""
+def test_file_without_a_table_fails_with_the_command_line_message(page: TestClient, content: bytes) -> None:
     now = settled(page, come(page, "-x.csv", content))
     assert now["state"] == "failed"
     assert "-x.csv" in now["said"]
@@ -105,8 +101,7 @@ def test_a_file_that_is_no_table_is_refused_in_the_words_of_the_command(page: Te
 
 
 @pytest.mark.slow
-def test_where_nothing_runs_the_import_says_what_to_start(page: TestClient) -> None:
-    """The file stays, to try again."""
+def test_import_without_a_running_stack_suggests_up_and_keeps_the_file(page: TestClient) -> None:
     identifier = come(page, "-keller.csv", CELLAR)
     settled(page, identifier)
     for _ in range(2):
@@ -117,15 +112,15 @@ def test_where_nothing_runs_the_import_says_what_to_start(page: TestClient) -> N
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "../a.csv", "/etc/a.csv", "a\0b", "ä" * 128])
-def test_a_name_is_one_and_leads_nowhere(page: TestClient, name: str) -> None:
-    """The file's own, without a folder."""
+def test_upload_rejects_invalid_file_names_and_paths(page: TestClient, name: str) -> None:
     answer = page.post("/api/do/file", json={"name": name, "bytes": 1})
     assert answer.status_code == 400
     assert "is not a valid file name" in answer.json()["error"]
 
 
-def test_too_much_is_refused_before_it_comes(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By its size, or because the disk has no room for it and what still comes; the message has a way that works."""
+def test_upload_is_rejected_in_advance_if_too_large_or_the_disk_is_full(
+    page: TestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     large = {"name": "a.csv", "bytes": uploads.BYTES_MAX + 1}
     assert "limit is 4,000 MB; use `edgewater import`" in page.post("/api/do/file", json=large).json()["error"]
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=uploads.BYTES_LEFT + 2_000_000))
@@ -134,8 +129,7 @@ def test_too_much_is_refused_before_it_comes(page: TestClient, monkeypatch: pyte
     assert "has room for 0 MB" in answer.json()["error"]
 
 
-def test_a_file_that_is_not_as_announced_is_not_kept(page: TestClient, tmp_path: Path) -> None:
-    """Longer, or shorter."""
+def test_upload_with_the_wrong_size_is_deleted(page: TestClient, tmp_path: Path) -> None:
     for content in (b"1", b"123"):
         identifier = page.post("/api/do/file", json={"name": "a.csv", "bytes": 2}).json()["id"]
         answer = page.post(f"/api/do/file/{identifier}", content=content)
@@ -144,8 +138,9 @@ def test_a_file_that_is_not_as_announced_is_not_kept(page: TestClient, tmp_path:
     assert list((tmp_path / "uploads").rglob("*.csv")) == []
 
 
-def test_only_some_files_are_kept(page: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The one that was not used for longest goes for a new one, and all that nobody uses after a while."""
+def test_least_recently_used_and_idle_uploads_are_deleted(
+    page: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     found = [come(page, f"{number}.csv", CELLAR) for number in range(uploads.FILES_MAX + 1)]
     assert "upload has expired" in page.get(f"/api/import/{found[0]}").json()["error"]
     assert settled(page, found[1])["state"] == "read"
@@ -156,13 +151,12 @@ def test_only_some_files_are_kept(page: TestClient, tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.parametrize("name", ["a.csv", "a.b.csv.gz", "a.ZIP", "a.xlsx", ".csv", "a"])
-def test_a_device_is_called_as_the_command_calls_it(name: str) -> None:
-    """The page may not import the device's side, so it says it again."""
+def test_default_device_name_matches_the_import_command(name: str) -> None:
+    """The console may not import the agent's code, so it has its own copy of this rule."""
     assert called(Path(name)) == default_name(Path(name))
 
 
-def test_what_a_killed_console_left_is_removed(tmp_path: Path) -> None:
-    """And what another one still uses is not."""
+def test_uploads_of_a_killed_console_are_deleted_but_not_those_in_use(tmp_path: Path) -> None:
     left = tmp_path / "uploads" / "left"
     left.mkdir(parents=True)
     (left / "a.csv").touch()

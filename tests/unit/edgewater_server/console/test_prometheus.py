@@ -1,4 +1,4 @@
-"""What Prometheus reads: its text format to the letter, counters that only grow, rules about metrics that there are."""
+"""The Prometheus metrics: strict conformance to the text format, counter resets, and the alerting rules."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
 def parsed(text: str) -> Samples:
-    """Metrics by Prometheus' description of its text format: each with its help and type before it, none twice."""
+    """Parse the text format strictly: each metric must follow its HELP and TYPE lines, and no sample may repeat."""
     found: Samples = {}
     known: dict[str, str] = {}
     helped = now = ""
@@ -56,7 +56,7 @@ def parsed(text: str) -> Samples:
 
 
 def document(**bridge: Any) -> dict[str, Any]:
-    """A stack with a bridge, a worker, an agent whose device has an ugly name, and a part that is gone."""
+    """Return a status with a bridge, a worker, a stopped service, and a device whose name needs escaping."""
     heard = {"device": DEVICE, "seen_at": 90.5, "rows": 7, "silent": True}
     files = {
         "bridge": {"pid": 1, "at": 100.0, "ready": True, "durable_rows": 100, "durable_batches": 10, **bridge},
@@ -72,8 +72,7 @@ def document(**bridge: Any) -> dict[str, Any]:
     return observe(Observed("data", 101.0, files, alive, dict.fromkeys(alive, 1000), {}), None)
 
 
-def test_metrics_are_as_the_status_says() -> None:
-    """The same figures, in a text that is parsed strictly."""
+def test_metrics_match_the_status_document() -> None:
     said = document()
     found = parsed(metrics_text(said, [Disk("stack", 5, 50)]))
     assert found["edgewater_problems", frozenset()] == len(said["problems"]) > 0
@@ -85,8 +84,8 @@ def test_metrics_are_as_the_status_says() -> None:
     assert found["edgewater_function_failed_calls_total", frozenset({("function", "boiler")})] == 1
 
 
-def test_devices_are_named_only_for_who_asks() -> None:
-    """Each name would be a series for ever; a chosen one is as the device has it, whatever is in it."""
+def test_device_labels_appear_only_on_request_and_are_escaped() -> None:
+    """Each name would create a permanent time series."""
     without, named = (metrics_text(document(), [], devices=devices) for devices in (False, True))
     assert "pi " not in without
     assert parsed(without)["edgewater_devices_silent", frozenset()] == 1
@@ -95,8 +94,8 @@ def test_devices_are_named_only_for_who_asks() -> None:
     assert found["edgewater_function_calls_total", frozenset({("device", DEVICE), ("function", "boiler")})] == 5
 
 
-def test_a_part_that_is_started_again_counts_from_nothing() -> None:
-    """So Prometheus sees a reset. The others' counters go on, and none is a sum of several processes'."""
+def test_restart_resets_only_that_services_counters() -> None:
+    """Prometheus detects a reset only if no counter is a sum over several processes."""
     before, after = (parsed(metrics_text(one, [])) for one in (document(), document(pid=9, durable_rows=0)))
     less = {key for key in before if key[0].endswith("_total") and after[key] < before[key]}
     assert less == {("edgewater_bridge_rows_total", frozenset({("part", "bridge")}))}
@@ -108,8 +107,7 @@ def _rules() -> list[dict[str, Any]]:
     return list(group["rules"])
 
 
-def test_alert_rules_are_about_metrics_that_there_are() -> None:
-    """And each says what happened and what to do."""
+def test_alert_rules_use_existing_metrics_and_have_annotations() -> None:
     for rule in _rules():
         named = set(re.findall(r"\bedgewater_\w+", rule["expr"]))
         assert named <= set(METRICS), rule["alert"]
@@ -135,11 +133,10 @@ FIRES = {
     },
     "EdgewaterProblems": {"edgewater_problems{": "1x60"},
 }  # fmt: skip
-"""Alert -> series, a value a minute, that it must be told by."""
+"""For each alert, the input series (one value per minute) that must fire it."""
 
 
-def test_each_alert_has_a_case_that_fires_it(tmp_path: Path) -> None:
-    """Prometheus' own tool tries them where it is installed: each alert for its case, and for no other."""
+def test_promtool_fires_each_alert_for_its_own_case_only(tmp_path: Path) -> None:
     assert {rule["alert"] for rule in _rules()} == FIRES.keys()
     promtool = shutil.which("promtool")
     if promtool is None:
@@ -173,8 +170,7 @@ def test_each_alert_has_a_case_that_fires_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(METRICS))
-def test_names_follow_prometheus(name: str) -> None:
-    """Counters end in _total, and units are whole words of base units."""
+def test_metric_names_follow_prometheus_conventions(name: str) -> None:
     kind, says = METRICS[name]
     assert (kind == "counter") == name.endswith("_total")
     assert says.endswith(".")

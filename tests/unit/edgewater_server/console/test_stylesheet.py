@@ -1,4 +1,4 @@
-"""What the console's pages weigh, and whether their colours can be read."""
+"""The size of the console's static files, and the contrast of its colours."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import edgewater_server.console
 STATIC = Path(edgewater_server.console.__file__).with_name("static")
 BYTES_MAX = 300_000
 TEXT, SHAPE = 4.5, 3.0
-"""Least contrast by WCAG 2.2 AA: of text, and of what is no text but has to be seen."""
+"""The minimum contrast ratios of WCAG 2.2 AA, for text and for graphical elements."""
 SURFACES = ("page", "side", "hover")
 NEEDED = dict.fromkeys(("ink", "soft", "bad", "warn", "well"), TEXT) | dict.fromkeys(
     ("focus", "edge", "s1", "s2", "s3", "s4", "s5", "s6"), SHAPE
@@ -20,7 +20,7 @@ NEEDED = dict.fromkeys(("ink", "soft", "bad", "warn", "well"), TEXT) | dict.from
 
 
 def colours(theme: str) -> dict[str, str]:
-    """The tokens of a theme by name."""
+    """Return a theme's colour tokens by name."""
     text = (STATIC / "console.css").read_text("utf-8")
     light, dark = (re.findall(r"--([a-z0-9]+): (#[0-9a-f]{6})", part) for part in text.split("}", 2)[:2])
     return dict(light) | (dict(dark) if theme == "dark" else {})
@@ -34,8 +34,7 @@ def luminance(colour: str) -> float:
 
 
 @pytest.mark.parametrize("theme", ["light", "dark"])
-def test_everything_can_be_read(theme: str) -> None:
-    """Text and shapes on each surface that they stand on."""
+def test_text_and_shapes_have_enough_contrast_on_each_background(theme: str) -> None:
     found = colours(theme)
     weak = {}
     for name, least in NEEDED.items():
@@ -47,6 +46,5 @@ def test_everything_can_be_read(theme: str) -> None:
     assert weak == {}
 
 
-def test_all_pages_together_are_light() -> None:
-    """With their scripts, styles and the library for charts."""
+def test_static_files_stay_within_the_size_budget() -> None:
     assert sum(file.stat().st_size for file in STATIC.iterdir()) < BYTES_MAX
