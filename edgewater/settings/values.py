@@ -1,7 +1,7 @@
 """Convert the raw value of a setting to its declared type, and check its bounds.
 
-    convert_value(int, "spool_bytes_max", "256MiB", "option --spool-bytes-max")       268435456
-    convert_value(float, "stall_s", "1500ms", "...")                                  1.5
+    convert_setting(int, "spool_bytes_max", "256MiB", "option --spool-bytes-max")       268435456
+    convert_setting(float, "stall_s", "1500ms", "...")                                  1.5
 
 A number may have a unit if the setting's name says what it counts. A name that contains `bytes` accepts B, kB, MB, GB,
 TB, KiB, MiB, GiB and TiB. A name that ends in `_s` or `_ms` accepts ms, s, min, h and d.

@@ -43,7 +43,7 @@ ON = (
 
 
 def begin() -> int:
-    """Return the start time of a span, to pass to `record_span`. Return 0 if tracing is off."""
+    """Return the start time of a span, to pass to `record`. Return 0 if tracing is off."""
     return time.time_ns() if ON else 0
 
 

@@ -1,12 +1,10 @@
-"""Fuzz all targets, or those named, for some minutes; `make fuzz MINUTES=10 SEED=7`.
+"""Fuzz the named targets, or all of them, for some minutes in total. `make fuzz MINUTES=10 SEED=7` runs this.
 
     python -m tests.fuzz --minutes 10 --seed 7 [TARGET...]
 
-Each target has a process of its own, so that an input that crashes a C library, or never ends, is known too.
-
-**Delivery**: each finding is in `corpus/` as `found-...`, where the tests run it from then on; the status is 1 when
-there is one. With `--keep` short inputs that led somewhere new are kept too. **Bounds**: the minutes are shared by all
-targets.
+Each target runs in its own process, so that an input that crashes a C library or hangs is recorded too. A failing input
+is saved in `corpus/` as `found-...`, where the tests replay it from then on, and the exit status is 1. `--keep` also
+saves short inputs that reached a new outcome.
 """
 
 from __future__ import annotations
@@ -26,39 +24,39 @@ from .engine import INPUT_BYTES_MAX, KEPT_BYTES_MAX, Found, Target, corpus_of, e
 
 TARGETS = {target.name: target for module in (device_targets, log_targets, text_targets) for target in module.TARGETS}
 _HANGS_S = 20.0
-"""Of processor time, in one input."""
+"""The CPU time after which one input counts as a hang."""
 _SIZE_BYTES = 4
 
 
 def _told(memory: mmap.mmap) -> Callable[[bytes], None]:
-    """Writes each input where it survives the process, which the system ends when the input does not."""
+    """Return a function that copies each input to shared memory and starts a timer that kills the process on a hang."""
 
-    def tell(data: bytes) -> None:
+    def record_input(data: bytes) -> None:
         data = data[:INPUT_BYTES_MAX]
         memory[_SIZE_BYTES : _SIZE_BYTES + len(data)] = data
         memory[:_SIZE_BYTES] = len(data).to_bytes(_SIZE_BYTES, "little")
         signal.setitimer(signal.ITIMER_PROF, _HANGS_S)
 
-    return tell
+    return record_input
 
 
 def _one(target: Target, seconds: float, seed: int, memory: mmap.mmap, keep: int) -> int:
-    """In a process of its own."""
+    """Fuzz one target in the child process and return its exit status."""
     try:
-        tried, places = explore(target, seconds, seed, _told(memory))
-    except Found as found:
-        print(f"FOUND    {found}", flush=True)
+        tried, outcomes = explore(target, seconds, seed, _told(memory))
+    except Found as failure:
+        print(f"FOUND    {failure}", flush=True)
         return 1
-    known = {led_to(target, data) for data in corpus_of(target)}
-    new = sorted((data for place, data in places.items() if place not in known), key=len)
-    for data in [each for each in new if len(each) <= KEPT_BYTES_MAX][:keep]:
+    corpus_outcomes = {led_to(target, data) for data in corpus_of(target)}
+    new = sorted((data for outcome, data in outcomes.items() if outcome not in corpus_outcomes), key=len)
+    for data in [candidate for candidate in new if len(candidate) <= KEPT_BYTES_MAX][:keep]:
         kept(target, data, "led")
-    print(f"{target.name:<18} {tried:>9,} inputs, {len(places):>4} places, {len(new)} of them new", flush=True)
+    print(f"{target.name:<18} {tried:>9,} inputs, {len(outcomes):>4} places, {len(new)} of them new", flush=True)
     return 0
 
 
 def _watched(target: Target, seconds: float, seed: int, keep: int) -> int:
-    """Whether there was a finding. Forked: what the targets import takes longer than many an input."""
+    """Fuzz a target in a forked child, which avoids repeating slow imports. Return 1 if it found a failure."""
     memory = mmap.mmap(-1, _SIZE_BYTES + INPUT_BYTES_MAX)
     child = os.fork()
     if not child:
@@ -69,8 +67,8 @@ def _watched(target: Target, seconds: float, seed: int, keep: int) -> int:
             traceback.print_exc()
         finally:
             os._exit(status)
-    _, ended = os.waitpid(child, 0)
-    status = os.waitstatus_to_exitcode(ended)
+    _, wait_status = os.waitpid(child, 0)
+    status = os.waitstatus_to_exitcode(wait_status)
     if status in (0, 1):
         return status
     size = int.from_bytes(memory[:_SIZE_BYTES], "little")
@@ -80,7 +78,6 @@ def _watched(target: Target, seconds: float, seed: int, keep: int) -> int:
 
 
 def main() -> int:
-    """The command."""
     parser = argparse.ArgumentParser(prog="make fuzz", description="Damaged inputs for everything that reads.")
     parser.add_argument("targets", nargs="*", choices=[*TARGETS, []], metavar="TARGET", help=", ".join(TARGETS))
     parser.add_argument("--minutes", type=float, default=5, help="for all targets together (default: %(default)s)")
@@ -92,9 +89,9 @@ def main() -> int:
     logging.disable(logging.CRITICAL)
     print(f"seed {seed}", flush=True)
     seconds = arguments.minutes * 60 / len(chosen)
-    found = sum([_watched(target, seconds, seed, arguments.keep) for target in chosen])
-    print(f"{found} findings" if found else "nothing found")
-    return int(found > 0)
+    failures = sum([_watched(target, seconds, seed, arguments.keep) for target in chosen])
+    print(f"{failures} findings" if failures else "nothing found")
+    return int(failures > 0)
 
 
 if __name__ == "__main__":

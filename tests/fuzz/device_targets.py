@@ -1,9 +1,6 @@
-"""What devices, functions and foreign MQTT clients send: batches, the acknowledgement protocol's messages, packets,
-payloads.
+"""Fuzz targets for what devices, functions and third-party MQTT clients send.
 
-Checksums are made to fit first, since whoever means harm makes them fit too.
-
-**Delivery** and **Bounds**: see `engine.py`.
+Checksums are corrected first, because an attacker would correct them too.
 """
 
 from __future__ import annotations
@@ -35,7 +32,7 @@ _FIXED_BYTES = 60
 
 
 def sealed(data: bytes) -> bytes:
-    """A wire message whose header has the size and checksum that fit the rest of it."""
+    """Return the wire message with its header's size and checksum corrected."""
     if len(data) < _FIXED_BYTES + 4:
         return data
     end = _FIXED_BYTES + sum(data[56:60])
@@ -50,8 +47,7 @@ def sealed(data: bytes) -> bytes:
 
 
 def message(data: bytes) -> object:
-    """A batch, skip record, close or marker, as bridge and worker take it: each record gives a verdict of the dedup
-    state."""
+    """Process a batch, gap record, close record or marker as the bridge and the worker do."""
     whole = sealed(data)
     deduplicated = Deduplicated()
     dedup = PartitionDedup(0, [0] * limits.SHARDS)
@@ -67,7 +63,7 @@ def message(data: bytes) -> object:
 
 
 def landed(header: wire.Header, columns: list[wire.Column]) -> object:
-    """The columns as the worker's table, and what a query shows of it."""
+    """Convert the columns to the worker's table and format it as a query result."""
     types = {column.name: column.type for column in columns}
     check_stream_columns(header.stream, types)
     table = arrow_table([Batch(header, columns, _RECEIVED_US)], types)
@@ -77,7 +73,7 @@ def landed(header: wire.Header, columns: list[wire.Column]) -> object:
 
 
 def columns(data: bytes) -> object:
-    """Two bytes of rows, then the body of a batch."""
+    """Decode two bytes as the row count and the rest as the body of a batch."""
     rows = int.from_bytes(data[:2], "little")
     body = data[2:]
     encoded = wire.encode_batch(body, device="d", epoch=1 << 40, seq=1, rows=rows, stream="s", compress=False)
@@ -98,19 +94,19 @@ _MESSAGES = (
 
 
 def packed(data: bytes) -> object:
-    """One byte says which of the small msgpack messages the rest is."""
+    """Decode a small msgpack message whose type the first byte selects."""
     which = data[0] % len(_MESSAGES) if data else 0
     return which, type(_MESSAGES[which](data[1:])).__name__
 
 
 def function_frames(data: bytes) -> object:
-    """What a function's process sends to the agent."""
+    """Decode the frames that a function's process sends to the agent."""
     reader = FrameReader()
     return [type(decode_from_function(frame)).__name__ for frame in reader.feed(data[:5]) + reader.feed(data[5:])][:3]
 
 
 def packets(data: bytes) -> object:
-    """MQTT 3.1.1 and 5 from a broker: cut anywhere, the same packets come out."""
+    """Decode MQTT 3.1.1 and 5 packets from a broker. Splitting the bytes anywhere must give the same packets."""
     kinds = []
     for version_5 in (False, True):
         whole, cut = Packets(version_5), Packets(version_5)
@@ -138,7 +134,7 @@ def packets(data: bytes) -> object:
 
 
 def payload(data: bytes) -> object:
-    """A foreign device's message: one byte of the mapping, topic, NUL, payload."""
+    """Map a third-party message: one byte that selects the mapping, then the topic, NUL and the payload."""
     topic, _, rest = data[1:].partition(b"\0")
     mapping = MAPPINGS[data[0] % len(MAPPINGS) if data else 0]
     items = Decoder(mapping, 65_536).decode(topic.decode("utf-8", "backslashreplace"), rest, _RECEIVED_US)
@@ -146,7 +142,7 @@ def payload(data: bytes) -> object:
 
 
 def topic(data: bytes) -> object:
-    """The MQTT topic of a device's message: a name that becomes part of paths, topics and tables."""
+    """Parse a device's MQTT topic. The device name must be safe in paths, topics and tables."""
     kind, device = topics.device_of(data.decode("utf-8", "backslashreplace"))
     assert device not in (".", "..")
     assert not set(device) & set("/\\\0 \n+#")

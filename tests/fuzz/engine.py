@@ -1,12 +1,13 @@
-"""Runs a target with one input after the other, and makes inputs out of those that led somewhere new.
+"""A small mutation fuzzer that is guided by outcomes instead of code coverage.
 
-Where an input leads is told by the words of its refusal (numbers and quotes left out) or by what the target returns:
-the product's errors are different at each branch, so they do what instrumented code does for other fuzzers, in C
-libraries too.
+The outcome of an input is the target's return value, or the words of its error without numbers and quoted text.
+Edgewater's errors differ at each branch, so they serve the purpose of instrumentation, even in C libraries.
 
-**Delivery**: a finding raises Found with the input, after it was written into the target's corpus; the same seed and
-corpus give the same inputs. **Bounds**: an input has at most INPUT_BYTES_MAX bytes, and may take SECONDS_MAX of
-processor time and MEMORY_BYTES_MAX more memory than any before it.
+Guarantees: a failing input is saved to the target's corpus before FuzzFailure is raised. The same seed and corpus give
+the same inputs.
+
+Limits: an input has at most INPUT_BYTES_MAX bytes. It may take SECONDS_MAX of CPU time and raise peak memory by
+MEMORY_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _NUMBERS = (0, 1, -1, 2, 127, 128, 255, 256, 2**15 - 1, 2**15, 2**16, 2**31 - 1,
 
 @dataclass(frozen=True)
 class Target:
-    """`run` takes any bytes and may raise `refusals`, nothing else. `tokens` are pieces that inputs are made of."""
+    """A fuzz target. `run` takes any bytes and may raise only `refusals`. `tokens` are fragments for mutations."""
 
     name: str
     run: Callable[[bytes], object]
@@ -46,8 +47,8 @@ class Target:
     tokens: tuple[bytes, ...] = ()
 
 
-class Found(AssertionError):  # noqa: N818 - what it is, as in `raises(Found)`
-    """An input that broke something; it is in the corpus now."""
+class Found(AssertionError):  # noqa: N818 - it is a test failure
+    """An input caused a failure. It has been saved to the corpus."""
 
     def __init__(self, target: Target, data: bytes, what: str) -> None:
         self.data = data
@@ -55,7 +56,7 @@ class Found(AssertionError):  # noqa: N818 - what it is, as in `raises(Found)`
 
 
 def corpus_of(target: Target) -> list[bytes]:
-    """The kept inputs, in a fixed order."""
+    """Return the saved inputs in a fixed order."""
     return [path.read_bytes() for path in sorted((CORPUS / target.name).glob("*"))]
 
 
@@ -67,27 +68,27 @@ def kept(target: Target, data: bytes, kind: str) -> Path:
     return path
 
 
-def _words(told: object) -> str:
-    """What of a message is the same for all inputs that led to it."""
-    return " ".join(_WORD.findall(_VARIES.sub("", str(told)))[:20])
+def _words(message: object) -> str:
+    """Return the words of a message that do not depend on the input."""
+    return " ".join(_WORD.findall(_VARIES.sub("", str(message)))[:20])
 
 
 def led_to(target: Target, data: bytes) -> str:
-    """Where the input leads. Found: to an error that is none of the target's, or beyond its time or memory."""
+    """Run one input and return its outcome. Raise FuzzFailure for an unexpected error or excessive time or memory."""
     cost = ""
-    for _ in range(2):  # the first one may load a library
+    for _ in range(2):  # The first run may be slow because it imports a library.
         began_s, memory = time.thread_time(), resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         try:
-            place = f"taken {target.run(data)}"
+            outcome = f"taken {target.run(data)}"
         except target.refusals as error:
-            place = f"{type(error).__name__} {_words(error)}"
+            outcome = f"{type(error).__name__} {_words(error)}"
         except Exception as error:
             kept(target, data, "found")
             raise Found(target, data, repr(error)[:300]) from error
         took_s = time.thread_time() - began_s
         grown = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - memory) << 10
         if took_s < SECONDS_MAX and grown < MEMORY_BYTES_MAX:
-            return place
+            return outcome
         cost = f"it took {took_s:.1f} s and {grown >> 20} MiB"
     kept(target, data, "found")
     raise Found(target, data, cost)
@@ -96,56 +97,59 @@ def led_to(target: Target, data: bytes) -> str:
 def explore(
     target: Target, seconds: float, seed: int, before: Callable[[bytes], None] = lambda _: None
 ) -> tuple[int, dict[str, bytes]]:
-    """Try inputs for so long; how many, and the shortest that led to each place. `before` is told each one."""
-    chance = random.Random(seed)
-    places: dict[str, bytes] = {}
+    """Fuzz for `seconds`. Return the number of inputs tried and the shortest input for each outcome.
+
+    `before` is called with each input before it runs.
+    """
+    generator = random.Random(seed)
+    outcomes: dict[str, bytes] = {}
     tried, until_s = 0, time.monotonic() + seconds
     inputs = corpus_of(target) or [b""]
-    waiting = list(inputs)
+    unreplayed = list(inputs)
     while time.monotonic() < until_s:
-        data = waiting.pop() if waiting else changed(chance, inputs, target.tokens)
+        data = unreplayed.pop() if unreplayed else changed(generator, inputs, target.tokens)
         before(data)
         tried += 1
-        place = led_to(target, data)
-        shortest = places.get(place)
+        outcome = led_to(target, data)
+        shortest = outcomes.get(outcome)
         if shortest is None or len(data) < len(shortest):
-            places[place] = data
+            outcomes[outcome] = data
             if shortest is None and len(inputs) < KNOWN_MAX:
                 inputs.append(data)
-    return tried, places
+    return tried, outcomes
 
 
-def changed(chance: random.Random, inputs: Sequence[bytes], tokens: Sequence[bytes]) -> bytes:
-    """One of `inputs`, the newer ones more often, changed in one to six places."""
-    data = bytearray(inputs[max(chance.randrange(len(inputs)), chance.randrange(len(inputs)))])
-    for _ in range(chance.choice((1, 1, 1, 2, 3, 6))):
-        _change(chance, data, inputs, tokens)
+def changed(generator: random.Random, inputs: Sequence[bytes], tokens: Sequence[bytes]) -> bytes:
+    """Return one of `inputs`, preferring newer ones, with one to six mutations."""
+    data = bytearray(inputs[max(generator.randrange(len(inputs)), generator.randrange(len(inputs)))])
+    for _ in range(generator.choice((1, 1, 1, 2, 3, 6))):
+        _change(generator, data, inputs, tokens)
     return bytes(data[:INPUT_BYTES_MAX])
 
 
-def _change(chance: random.Random, data: bytearray, inputs: Sequence[bytes], tokens: Sequence[bytes]) -> None:
-    at = chance.randrange(len(data) + 1)
-    kind = chance.randrange(9)
-    if kind == 0 and at < len(data):
-        data[at] ^= 1 << chance.randrange(8)
+def _change(generator: random.Random, data: bytearray, inputs: Sequence[bytes], tokens: Sequence[bytes]) -> None:
+    offset = generator.randrange(len(data) + 1)
+    kind = generator.randrange(9)
+    if kind == 0 and offset < len(data):
+        data[offset] ^= 1 << generator.randrange(8)
     elif kind == 1:
-        data[at : at + 1] = bytes([chance.randrange(256)])
+        data[offset : offset + 1] = bytes([generator.randrange(256)])
     elif kind == 2:
-        del data[at : at + chance.randrange(1, 20)]
+        del data[offset : offset + generator.randrange(1, 20)]
     elif kind == 3:
-        data[at:at] = data[at : at + chance.randrange(1, 40)] * chance.choice((1, 2, 30))
+        data[offset:offset] = data[offset : offset + generator.randrange(1, 40)] * generator.choice((1, 2, 30))
     elif kind == 4:
-        form = chance.choice("<>") + chance.choice("HIQ")
+        form = generator.choice("<>") + generator.choice("HIQ")
         size = struct.calcsize(form)
-        data[at : at + size] = struct.pack(form, chance.choice(_NUMBERS) % (1 << 8 * size))
+        data[offset : offset + size] = struct.pack(form, generator.choice(_NUMBERS) % (1 << 8 * size))
     elif kind == 5:
-        other = chance.choice(inputs)
-        cut = chance.randrange(len(other) + 1)
-        data[at:] = other[cut:]
+        other = generator.choice(inputs)
+        cut = generator.randrange(len(other) + 1)
+        data[offset:] = other[cut:]
     elif kind == 6 and tokens:
-        data[at:at] = chance.choice(tokens)
+        data[offset:offset] = generator.choice(tokens)
     elif kind == 7 and tokens:
-        data[at : at + chance.randrange(12)] = chance.choice(tokens)
+        data[offset : offset + generator.randrange(12)] = generator.choice(tokens)
     elif tokens:
-        # Deep nesting, and numbers without end.
-        data[at:at] = chance.choice(tokens) * chance.choice((2, 20, 2000))
+        # Repeating a token produces deep nesting and very long numbers.
+        data[offset:offset] = generator.choice(tokens) * generator.choice((2, 20, 2000))

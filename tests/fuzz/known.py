@@ -1,7 +1,4 @@
-"""What several targets need: mappings of every kind, small messages of each sort, and what a terminal may be sent.
-
-**Delivery** and **Bounds**: test data.
-"""
+"""Test data and checks that several fuzz targets share."""
 
 from __future__ import annotations
 
@@ -59,6 +56,10 @@ PACKED = (
 
 
 def only_shows(text: str) -> None:
-    """AssertionError when a terminal would do more with `text` than show it. Lines end with \\n."""
-    steering = [each for each in text if each != "\n" and unicodedata.category(each) in ("Cc", "Cf", "Cs", "Zl", "Zp")]
-    assert not steering, f"{steering[:5]} in {text[:200]!r}"
+    """Assert that `text` has no control characters other than newlines."""
+    controls = [
+        character
+        for character in text
+        if character != "\n" and unicodedata.category(character) in ("Cc", "Cf", "Cs", "Zl", "Zp")
+    ]
+    assert not controls, f"{controls[:5]} in {text[:200]!r}"

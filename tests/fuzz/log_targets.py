@@ -1,7 +1,4 @@
-"""What Kafka clients send to the embedded log, what its files hold after damage, and the lake's transaction log.
-
-**Delivery** and **Bounds**: see `engine.py`.
-"""
+"""Fuzz targets for the embedded log's requests and files, and for the lake's transaction log."""
 
 from __future__ import annotations
 
@@ -32,7 +29,7 @@ _FRAME_BYTES_MAX = 1 << 20
 
 
 def frames(data: bytes) -> object:
-    """A connection's bytes: requests are cut out and decoded, and all room is given back."""
+    """Split a connection's bytes into requests and decode them. All reserved memory must be released."""
     room, shared = Room(_FRAME_BYTES_MAX), memoryview(bytearray(BACKLOG_BYTES))
     reader = Frames(shared, lambda _: _FRAME_BYTES_MAX, room)
     found = []
@@ -52,13 +49,13 @@ def frames(data: bytes) -> object:
 
 
 def request(data: bytes) -> object:
-    """One request without its length."""
+    """Decode one request without its length prefix."""
     found = decode_request(memoryview(data))
     return found.key, found.version
 
 
 def batch(data: bytes) -> object:
-    """A record batch with a checksum that fits: appended, searched by time, compacted."""
+    """Append, search by time and compact a record batch whose checksum has been corrected."""
     if len(data) < HEADER_BYTES:
         parse_header(data)
         raise AssertionError("a short batch was taken")
@@ -77,7 +74,7 @@ def batch(data: bytes) -> object:
 
 
 def sidecars(data: bytes) -> object:
-    """The files beside a segment: a seal whose checksum fits, its index, its producers."""
+    """Read the files next to a segment: its summary (with a corrected checksum), its index and its producers."""
     found = []
     sealed = data + struct.pack("<I", crc32c.crc32c(data))
     for decode in (SparseIndex.from_bytes, ProducerTable.from_bytes, lambda _: decode_seal(sealed)):
@@ -93,7 +90,7 @@ def _sealed(data: bytes) -> bytes:
 
 
 def transaction(data: bytes) -> object:
-    """A record of the transaction log whose checksum fits: it is folded, and the fold goes through a checkpoint."""
+    """Apply a transaction log record with a corrected checksum, and pass the resulting state through a checkpoint."""
     record = decode_record(_sealed(data), 1)
     assert decode_record(encode_record(record), 1) == record
     log_state = LogState(Parameters())
@@ -104,7 +101,7 @@ def transaction(data: bytes) -> object:
 
 
 def checkpoint(data: bytes) -> object:
-    """A checkpoint of the transaction log whose checksum fits."""
+    """Read a transaction log checkpoint with a corrected checksum."""
     found = decode_checkpoint(_sealed(data), 1, Parameters())
     return bool(found.chains), bool(found.tables), found.lease is not None
 

@@ -1,4 +1,4 @@
-"""Everything that reads what others wrote: kept inputs again, then new ones; `make fuzz` goes on for longer."""
+"""Replay each target's corpus and fuzz it briefly. `make fuzz` runs for longer."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ CORPUS_BYTES_MAX = 300_000
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_no_input_breaks_it(name: str, seed: int, caplog: pytest.LogCaptureFixture) -> None:
-    """Kept inputs, those that once broke something among them, and new ones: refused with our own errors, in time."""
+def test_target_survives_its_corpus_and_new_inputs(name: str, seed: int, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL)
     inputs = corpus_of(TARGETS[name])
     assert inputs, f"no corpus for {name}"
@@ -29,15 +28,15 @@ def test_no_input_breaks_it(name: str, seed: int, caplog: pytest.LogCaptureFixtu
     assert places
 
 
-def test_the_corpora_are_small_and_known() -> None:
-    """They are in every clone; each folder is a target's."""
+def test_corpus_is_small_and_has_one_folder_per_target() -> None:
     files = [path for path in CORPUS.rglob("*") if path.is_file()]
     assert sum(path.stat().st_size for path in files) < CORPUS_BYTES_MAX
     assert {path.parent.name for path in files} == set(TARGETS)
 
 
-def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, tmp_path: object) -> None:
-    """A parser that believes a length: the input is told, and kept."""
+def test_fuzzer_finds_and_saves_an_input_that_breaks_a_buggy_parser(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: object
+) -> None:
 
     def believes(data: bytes) -> int:
         if len(data) < 4:

@@ -1,6 +1,6 @@
-"""Text that people and other programs write: settings, mappings, replayed files, status files, MQTT URLs, results.
+"""Fuzz targets for text input: settings, mappings, replayed files, status files, MQTT URLs and terminal output.
 
-**Delivery** and **Bounds**: see `engine.py`. One file in a folder of its own is written again and again.
+Targets that need a file overwrite the same one in a folder of their own.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def _file(name: str, data: bytes) -> Path:
 
 
 def settings(data: bytes) -> object:
-    """A settings file, read by every part; what it says of a mistake may be shown."""
+    """Load a settings file as every service does. Its error messages must be safe to print."""
     path = _file("edgewater.toml", data)
     for section, declared in _DECLARED.items():
         try:
@@ -52,7 +52,7 @@ def settings(data: bytes) -> object:
 
 
 def variable(data: bytes) -> object:
-    """An environment variable: `SECTION__NAME=value`."""
+    """Load settings from an environment variable `SECTION__NAME=value`."""
     name, _, value = data.decode("utf-8", "surrogateescape").partition("=")
     for section, declared in _DECLARED.items():
         load(declared, section, environment={f"EDGEWATER_{name}": value})
@@ -60,7 +60,7 @@ def variable(data: bytes) -> object:
 
 
 def mappings(data: bytes) -> object:
-    """The mappings of a settings file."""
+    """Parse the mappings of a settings file."""
     found = read_mappings(Path("m.toml"), data.decode("utf-8", "replace"))
     return min(len(found), 3)
 
@@ -70,7 +70,7 @@ def _hides(message: str, secret: str) -> None:
 
 
 def url(data: bytes) -> object:
-    """MQTT URLs; a password is in no message."""
+    """Parse MQTT URLs. No error message may contain the password."""
     text = data.decode("utf-8", "replace")
     try:
         return [parse_mqtt_url(endpoint.url).tls for endpoint in parse_mqtt_endpoints(text, "mqtt")][:3]
@@ -83,7 +83,7 @@ def url(data: bytes) -> object:
 
 
 def replayed(data: bytes) -> object:
-    """Each row is read or has its reason, and the digests fit."""
+    """Read a replayed file. Each row is read or rejected with a reason, and the digests must match."""
     file = ReplayFile(str(_file("replayed", data)))
     plan = file.plan(Options(time=("time",)))
     parts = list(file.parts(2))
@@ -96,7 +96,7 @@ def replayed(data: bytes) -> object:
 
 
 def status(data: bytes) -> object:
-    """Status files that anybody may have written: the view shows them and steers nothing."""
+    """Display arbitrary status files. The output must contain no control sequences."""
     try:
         found = json.loads(data)
     except (ValueError, RecursionError):
@@ -110,7 +110,7 @@ def status(data: bytes) -> object:
 
 
 def text(data: bytes) -> object:
-    """Any text: what goes to a terminal steers nothing, stays on its line, and what may be shown is left as it is."""
+    """Escape arbitrary text. The result must be one safe line, and printable text must be unchanged."""
     given = data.decode("utf-8", "surrogateescape")
     line = escaped(given)
     only_shows(line)

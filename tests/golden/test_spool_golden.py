@@ -1,4 +1,4 @@
-"""Spools of released versions are still read: v1.sqlite was written by `write_v1` when the format was fixed."""
+"""Spools of released versions remain readable. `write_v1` wrote v1.sqlite when the format was frozen."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FIRST, ALARMS, SECOND = 524686948774707201, 524686953069674498, 5246869573646418
 
 
 def write_v1(folder: Path) -> None:
-    """Seven batches of which two were trimmed and two dropped, one of another priority, one of a second opening."""
+    """Write seven batches (two then acknowledged, two dropped), one of another priority, and one after reopening."""
     settings = SpoolSettings(bytes_max=2_000, policy="drop-oldest", compress=False, ledger=True)
     spool = open_spool(folder, settings=settings)
     (first, *_) = accepted(spool, *(batch(float(number), rows=number) for number in range(1, 8)))
@@ -29,7 +29,7 @@ def write_v1(folder: Path) -> None:
 
 
 def contents(folder: Path) -> list[tuple[int, int, int, bytes]]:
-    """Every message that the spool in `folder` would send."""
+    """Return every message that the spool in `folder` would send."""
     spool = open_spool(folder, first_random=1000)
     found = [
         (held.epoch, held.seq_first, held.seq_last, held.message)
@@ -40,8 +40,7 @@ def contents(folder: Path) -> list[tuple[int, int, int, bytes]]:
     return found
 
 
-def test_version_1_is_read(tmp_path: Path) -> None:
-    """Epochs, acknowledgements, batches, the skip record and the ledger of a spool of version 1 are what they were."""
+def test_version_1_spool_is_read_correctly(tmp_path: Path) -> None:
     shutil.copy(GOLDEN, tmp_path / FILE_NAME)
     spool = open_spool(tmp_path)
     epochs = [(epoch.epoch, epoch.priority, epoch.acknowledged, epoch.last_seq) for epoch in spool.epochs()]
@@ -56,15 +55,13 @@ def test_version_1_is_read(tmp_path: Path) -> None:
     assert [value_of(message) for message in read_ledger(tmp_path)] == [float(number) for number in range(1, 10)]
 
 
-def test_this_version_writes_the_same(tmp_path: Path) -> None:
-    """The same operations still make the same messages at the same places."""
+def test_current_version_writes_the_same_messages_as_version_1(tmp_path: Path) -> None:
     (tmp_path / "golden").mkdir()
     shutil.copy(GOLDEN, tmp_path / "golden" / FILE_NAME)
     write_v1(tmp_path / "new")
     assert contents(tmp_path / "new") == contents(tmp_path / "golden")
 
 
-def test_the_format_is_documented() -> None:
-    """docs/internals/spool.md has the schema as it is."""
+def test_documented_schema_matches_the_code() -> None:
     text = (Path(__file__).parents[2] / "docs" / "internals" / "spool.md").read_text("utf-8")
     assert SCHEMA.strip() in text

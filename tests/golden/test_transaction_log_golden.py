@@ -1,4 +1,4 @@
-"""A lake of golden files is read as a lake, and each document of a newer version in it is refused."""
+"""A lake of golden files remains readable, and any document of a newer version in it is rejected."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ def _golden(path: str, folder: Path = GOLDEN) -> bytes:
 
 
 def newer(content: bytes) -> bytes:
-    """The same document in version 2, with a member that only version 2 knows, sealed."""
+    """Return the document as version 2, with an extra member and a valid checksum."""
     text = content[:-21].replace(b'"version":1', b'"version":2', 1) + b',"quorum":3'
     return text + b',"crc32":"%08x"}\n' % zlib.crc32(text)
 
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    """The golden lake, in its own folders."""
+    """A copy of the golden lake."""
     for path in (paths.IDENTITY, *RECORDS, CHECKPOINT):
         target = tmp_path / path
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -53,8 +53,7 @@ def _opened(root: Path) -> lake.Lake:
     return lake.open(root, clock=ManualClock(AT_US))
 
 
-def test_the_golden_lake_is_read(root: Path) -> None:
-    """From its checkpoint and from its records the same."""
+def test_golden_lake_reads_the_same_from_checkpoint_and_records(root: Path) -> None:
     progress = _opened(root)._commits.progress()
     assert (progress.transaction, progress.published, progress.waiting) == (4, 2, 1)
     assert progress.chains == (("readings", 0), ("readings", 1))
@@ -67,34 +66,29 @@ def test_the_golden_lake_is_read(root: Path) -> None:
 
 
 @pytest.mark.parametrize("path", [paths.IDENTITY, *RECORDS, CHECKPOINT])
-def test_every_document_says_its_format_and_version(path: str) -> None:
-    """The version is in each of them, and it is the one that is written now."""
+def test_every_document_has_its_format_and_the_current_version(path: str) -> None:
     document = msgspec.json.decode(_golden(path))
     assert document["version"] == VERSION == 1
     assert document["format"].startswith("edgewater-")
 
 
-def test_the_identity_has_the_bytes_it_was_released_with() -> None:
-    """What `lake.open` with `create` writes."""
+def test_lake_identity_matches_the_golden_bytes() -> None:
     identity = _Identity("edgewater-lake", VERSION, "4d" * 16, AT_US, 65_536, 3_600)
     assert seal(identity) == _golden(paths.IDENTITY)
 
 
 @pytest.mark.parametrize("kind", ["lease", "decision", "abort", "publication"])
-def test_there_is_a_golden_record_of_each_kind(kind: str) -> None:
-    """Another implementation finds an example of everything."""
+def test_every_record_kind_has_a_golden_example(kind: str) -> None:
     assert kind in {msgspec.json.decode(_golden(path))["body"]["kind"] for path in RECORDS}
 
 
 @pytest.mark.parametrize("path", NEWER)
-def test_newer_golden_documents_are_what_they_claim(path: str) -> None:
-    """Each is the document of version 1 in version 2, to the byte."""
+def test_newer_golden_documents_are_the_version_1_documents_upgraded(path: str) -> None:
     assert _golden(path, GOLDEN / "newer") == newer(_golden(path))
 
 
 @pytest.mark.parametrize("path", NEWER)
-def test_a_newer_document_is_refused(path: str, root: Path) -> None:
-    """Reading, writing and applying stop; the error names the version, the highest that is read, and the next step."""
+def test_newer_document_stops_reading_and_writing(path: str, root: Path) -> None:
     if path == RECORDS[5]:
         (root / CHECKPOINT).unlink()
     (root / path).write_bytes(_golden(path, GOLDEN / "newer"))
@@ -109,8 +103,7 @@ def test_a_newer_document_is_refused(path: str, root: Path) -> None:
             use()
 
 
-def test_a_newer_record_stops_a_lake_that_is_open(root: Path) -> None:
-    """Somebody was upgraded while we run: what we know stays readable up to then, and nothing is written after it."""
+def test_newer_record_stops_an_open_lake_from_writing(root: Path) -> None:
     here = _opened(root)
     assert here._commits.progress().transaction == 4
     (root / paths.transaction_path(7)).write_bytes(newer(_golden(RECORDS[4])).replace(b'"number":5', b'"number":7'))
@@ -124,8 +117,8 @@ def test_a_newer_record_stops_a_lake_that_is_open(root: Path) -> None:
     assert not (root / paths.transaction_path(8)).exists()
 
 
-def test_without_the_check_a_newer_record_would_be_guessed_at(root: Path) -> None:
-    """Why there is a version: the newer record has all that the old one has, so an old reader would take it."""
+def test_newer_record_would_be_misread_without_the_version_check(root: Path) -> None:
+    """The newer record has every member of the old one, so only its version protects an old reader."""
     (root / CHECKPOINT).unlink()
     (root / RECORDS[5]).write_bytes(_golden(RECORDS[5], GOLDEN / "newer"))
     edit = Edit("lake.transaction_log.records:_check_head", "if head.version > VERSION:", "if False:")
@@ -133,8 +126,7 @@ def test_without_the_check_a_newer_record_would_be_guessed_at(root: Path) -> Non
         assert _opened(root)._commits.records()[5][0].version == 2
 
 
-def test_a_version_below_one_is_none(root: Path) -> None:
-    """Nobody ever wrote it."""
+def test_version_0_is_rejected(root: Path) -> None:
     text = _golden(RECORDS[0])[:-21].replace(b'"version":1', b'"version":0')
     (root / CHECKPOINT).unlink()
     (root / RECORDS[0]).write_bytes(text + b',"crc32":"%08x"}\n' % zlib.crc32(text))

@@ -1,4 +1,4 @@
-"""The project's own files, for the gates: what git knows of, or everything that is not ignored where git is missing."""
+"""List and parse the project's files for the repository checks. Git provides the list if it is available."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _MADE = {".git", ".venv", ".cache", "build", "dist", "__pycache__", ".mypy_cache
 
 @functools.cache
 def project_files() -> tuple[Path, ...]:
-    """Every file of the project, absolute, sorted."""
+    """Return the sorted absolute paths of all files of the project."""
     if shutil.which("git") is not None and (ROOT / ".git").exists():
-        # A checkout of another user's is read all the same: nothing in it is executed.
+        # It is safe to list another user's checkout, because nothing in it is executed.
         command = [
             "git",
             "-c",
@@ -31,27 +31,27 @@ def project_files() -> tuple[Path, ...]:
         ]
         result = subprocess.run(command, cwd=ROOT, capture_output=True, check=True)
         names = result.stdout.decode().split("\0")
-        found = {ROOT / name for name in names if name}
+        paths = {ROOT / name for name in names if name}
     else:
-        found = {path for path in ROOT.rglob("*") if not _MADE & set(path.relative_to(ROOT).parts)}
-    return tuple(sorted(path for path in found if path.is_file()))
+        paths = {path for path in ROOT.rglob("*") if not _MADE & set(path.relative_to(ROOT).parts)}
+    return tuple(sorted(path for path in paths if path.is_file()))
 
 
-def python_files(*rooms: str) -> list[Path]:
-    """The Python files under these folders."""
-    folders = [ROOT / room for room in rooms]
+def python_files(*folder_names: str) -> list[Path]:
+    """Return the Python files under these folders."""
+    folders = [ROOT / name for name in folder_names]
     return [
         path for path in project_files() if path.suffix == ".py" and any(folder in path.parents for folder in folders)
     ]
 
 
 def tree(path: Path) -> ast.Module:
-    """A file's syntax tree; made anew, since all that are kept slow Python's collector more than parsing takes."""
+    """Parse a file. Trees are not cached, because that slows the garbage collector more than reparsing costs."""
     return ast.parse(path.read_text("utf-8"), str(path))
 
 
 def statements(node: ast.AST) -> Iterator[ast.stmt]:
-    """All in the node, at any depth. Most of a tree are expressions: `ast.walk` takes ten times as long."""
+    """Yield all statements in the node at any depth, ten times faster than `ast.walk`."""
     for field in ("body", "orelse", "finalbody", "handlers", "cases"):
         for inner in getattr(node, field, ()):
             if isinstance(inner, ast.stmt):
@@ -67,7 +67,7 @@ def module_name(path: Path) -> str:
 
 @functools.cache
 def imports(path: Path) -> tuple[tuple[str, int], ...]:
-    """Each imported module, absolute, with its line; `from a import b` gives `a.b`, so that submodules are seen."""
+    """Return each absolute import with its line. `from a import b` gives `a.b`, so that submodules are included."""
     return tuple(_imports(path))
 
 
@@ -85,5 +85,5 @@ def _imports(path: Path) -> Iterator[tuple[str, int]]:
 
 
 def relative(path: Path) -> str:
-    """As the project names it."""
+    """Return the path relative to the project's root."""
     return str(path.relative_to(ROOT))

@@ -1,4 +1,4 @@
-"""The documentation holds: links lead somewhere, commands exist with their options, the README's function runs."""
+"""Checks of the documentation: links resolve, commands parse, and the README's function runs."""
 
 from __future__ import annotations
 
@@ -27,32 +27,30 @@ _PATH = re.compile(
 
 
 def _commands(text: str) -> list[list[str]]:
-    """Command lines of our command in a page that show at least one option or argument."""
-    found = []
+    """Return the `edgewater` command lines in a page that have at least one option."""
+    commands = []
     for match in _COMMAND.finditer(text):
-        # A page may say how a command ends, `# exits 1`, or write to a file.
+        # Strip a trailing `# exits 1` or a redirection.
         line = re.sub(r"\s+(# exits \d+|> \S+)\s*$", "", match.group(1)).split("   ")[0].rstrip(" .,;:)")
         if "--" in line and "..." not in line and "[" not in line and "|" not in line:
-            found.append(shlex.split(line))
-    return found
+            commands.append(shlex.split(line))
+    return commands
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_every_link_leads_to_a_file(page: Path) -> None:
-    """A relative link names a file or folder of the repository."""
+def test_every_relative_link_resolves(page: Path) -> None:
     links = re.findall(r"\]\(([^)#\s]+)[^)]*\)", page.read_text("utf-8"))
     broken = [link for link in links if "://" not in link and not (page.parent / link).exists()]
     assert broken == []
 
 
 def _headings(page: Path) -> set[str]:
-    """The headings of a page as links name them."""
+    """Return the anchors of a page's headings."""
     titles = re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
 
 
-def test_every_link_to_a_heading_finds_it() -> None:
-    """`page.md#heading` and `#heading` name a heading that the page has."""
+def test_every_link_to_a_heading_resolves() -> None:
     links = [
         (page, target, heading)
         for page in PAGES
@@ -68,8 +66,7 @@ def test_every_link_to_a_heading_finds_it() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_every_command_shown_is_understood(page: Path) -> None:
-    """Each command line with options in a page parses with the product's own parser."""
+def test_every_documented_command_parses(page: Path) -> None:
     for words in _commands(page.read_text("utf-8")):
         try:
             command_parser(words[0]).parse_args(words[1:])
@@ -79,8 +76,7 @@ def test_every_command_shown_is_understood(page: Path) -> None:
                 pytest.fail(f"{page.name} shows what is not understood: edgewater {shlex.join(words)}")
 
 
-def test_tests_that_pages_name_are_there() -> None:
-    """A page that says which test shows something would else go on saying it when that test is gone."""
+def test_tests_named_in_pages_exist() -> None:
     there = {
         found
         for path in ROOT.glob("tests/**/*.py")
@@ -91,15 +87,13 @@ def test_tests_that_pages_name_are_there() -> None:
     assert [(page, name) for page, name in sorted(named) if name not in there] == []
 
 
-def test_paths_that_pages_name_are_there() -> None:
-    """A module, test or folder that a page shows the way to is in the repository; `*` matches what a shell would."""
+def test_paths_named_in_pages_exist() -> None:
     named = {(str(page.relative_to(ROOT)), path) for page in PAGES for path in _PATH.findall(page.read_text("utf-8"))}
     assert len(named) > 20
     assert [(page, path) for page, path in sorted(named) if not any(ROOT.glob(path.rstrip("/")))] == []
 
 
-def test_pages_that_files_name_are_there() -> None:
-    """A comment, docstring or message that sends readers to a page names one that exists."""
+def test_pages_named_in_files_exist() -> None:
     named = {
         (relative(path), page)
         for path in project_files()
@@ -110,19 +104,17 @@ def test_pages_that_files_name_are_there() -> None:
     assert [(path, page) for path, page in sorted(named) if not (ROOT / page).exists()] == []
 
 
-def test_the_reference_is_current() -> None:
-    """Settings, commands and columns are described as the product declares them; `make reference` writes them anew."""
+def test_generated_reference_is_current() -> None:
+    """Run `make reference` to regenerate it."""
     found = {path.name: path.read_text("utf-8") for path in reference.FOLDER.glob("*.md")}
     assert found == reference.pages()
 
 
-def test_pages_show_commands() -> None:
-    """The check of commands has something to check."""
+def test_command_check_finds_commands_in_the_pages() -> None:
     assert sum(len(_commands(page.read_text("utf-8"))) for page in PAGES) > 20
 
 
-def test_the_function_of_the_readme_runs_as_printed(tmp_path: Path) -> None:
-    """The boiler's code, cut out of the README, declares a function that returns its two readings."""
+def test_readme_function_runs_as_printed(tmp_path: Path) -> None:
     files = {block.title: block.text for block in blocks_of((ROOT / "README.md").read_text("utf-8")) if block.title}
     file = tmp_path / "boiler.py"
     file.write_text(files["boiler.py"])

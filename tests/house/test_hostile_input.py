@@ -1,7 +1,6 @@
-"""Nothing that others send or write becomes code, a command line, or an error that nobody expects.
+"""Untrusted input never becomes code, a shell command or an unhandled decoding error.
 
-Ruff's S rules find most of it at the place; these are the rest, and hold where a `noqa` would hide one. The last test
-breaks each rule once.
+Ruff's S rules cover most of this. These checks cover the rest, and cannot be silenced with `noqa`.
 """
 
 from __future__ import annotations
@@ -22,19 +21,17 @@ RUNS_CODE = {
     "edge_agent/functions/loader.py": {"exec"},
     "stream_jobs/jobs/loader.py": {"exec"},
 }
-"""Where code is run on purpose: the loaders run the file that a device's or a lake's owner names on the command
-line."""
+"""The loaders deliberately run the function or job file that the operator names on the command line."""
 UNPACKS_CODE = {"pickle", "cPickle", "_pickle", "marshal", "shelve", "dill", "cloudpickle", "jsonpickle", "joblib"}
 RUNS = {
     "eval", "exec", "__import__", "yaml.load", "yaml.unsafe_load", "yaml.full_load", "os.system", "os.popen",
     "subprocess.getoutput", "subprocess.getstatusoutput", "code.interact", "tempfile.mktemp",
 }  # fmt: skip
 WITHOUT = {"shell": True, "allow_pickle": True}
-"""Arguments that no call has."""
 
 
 def _faults(module: ast.Module, allowed: frozenset[str] = frozenset()) -> Iterator[tuple[int, str]]:
-    """Line, and what is wrong there."""
+    """Yield the line and a description of each violation."""
     for node in ast.walk(module):
         if isinstance(node, (ast.Import, ast.ImportFrom)):
             names = {alias.name for alias in node.names} | {getattr(node, "module", None) or ""}
@@ -49,12 +46,11 @@ def _faults(module: ast.Module, allowed: frozenset[str] = frozenset()) -> Iterat
                 if isinstance(value, ast.Constant) and WITHOUT.get(argument.arg or "") is value.value is True:
                     yield node.lineno, f"{argument.arg}=True"
         elif isinstance(node, ast.ExceptHandler) and "msgspec." in ast.unparse(node.type or ast.Tuple([])):
-            # One of them alone forgets the others: `unreadable.py` says which there are.
+            # Catching only msgspec's errors misses the others; see `decode_errors.py`.
             yield node.lineno, "except UNREADABLE, not single errors of msgspec"
 
 
-def test_nothing_from_outside_is_run() -> None:
-    """No pickle, marshal, shelve, eval, exec, unsafe yaml, shell or mktemp in what ships."""
+def test_product_has_no_forbidden_calls_or_imports() -> None:
     found = [
         f"{relative(path)}:{line}: {why}"
         for path in python_files(*ROOMS)
@@ -63,8 +59,8 @@ def test_nothing_from_outside_is_run() -> None:
     assert not found
 
 
-def test_nothing_from_outside_is_run_in_examples() -> None:
-    """People copy them."""
+def test_examples_and_benchmarks_have_no_forbidden_calls_or_imports() -> None:
+    """Users copy them."""
     for path in python_files("examples", "benchmarks"):
         assert list(_faults(tree(path))) == [], relative(path)
 
@@ -77,13 +73,12 @@ def test_nothing_from_outside_is_run_in_examples() -> None:
         "try:\n    x\nexcept msgspec.DecodeError:\n    y",
     ],
 )  # fmt: skip
-def test_the_rules_find_what_they_forbid(text: str) -> None:
-    """Each of them."""
+def test_each_forbidden_construct_is_detected(text: str) -> None:
     assert len(list(_faults(ast.parse(text)))) == 1
 
 
 class _Runs:
-    """Unpickling it would write a file."""
+    """An object that creates a file when it is unpickled."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -92,8 +87,7 @@ class _Runs:
         return Path.touch, (self.path,)
 
 
-def test_a_pickled_message_runs_nothing(tmp_path: Path) -> None:
-    """Faust is given raw bytes, so a pickle in the log is a dead letter like any other bytes."""
+def test_pickle_in_the_log_becomes_a_dead_letter_without_running(tmp_path: Path) -> None:
     trap = tmp_path / "ran"
     data = pickle.dumps(_Runs(trap))
     deduplicated = Deduplicated()

@@ -1,4 +1,4 @@
-"""Who may import whom, beyond the layers in pyproject.toml: what all share, the device, and one module per library."""
+"""Import rules beyond the layers in pyproject.toml, for shared code, device code and third-party libraries."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ EDGES = {
     # The extra `http`: loaded by the process of a WSGI app only.
     "waitress": {"edge_agent": 1},
 }
-"""Library -> room -> how many modules there may import it. A room that is not named may not at all."""
+"""For each library, how many modules of each package may import it. Packages that are not listed may not."""
 
 NAMED = {
     "aiokafka": {"stream_jobs/worker/faust_source.py", "stream_jobs/kafka_client/fast_decode.py"},
@@ -55,12 +55,12 @@ NAMED = {
     },
     "waitress": {"edge_agent/functions/http_server.py"},
 }
-"""Where a library's module is fixed by name."""
+"""For some libraries, the only modules that may import them."""
 
 
 @pytest.mark.parametrize("library", sorted(EDGES))
-def test_each_library_has_one_module_in_each_room(library: str) -> None:
-    """Everything else meets the library through that module, so that it can be exchanged and its traps mended there."""
+def test_library_is_imported_only_by_its_adapter_modules(library: str) -> None:
+    """This keeps each library replaceable, and its workarounds in one place."""
     found: dict[str, set[str]] = defaultdict(set)
     for room in ROOMS:
         for path in python_files(room):
@@ -74,8 +74,7 @@ def test_each_library_has_one_module_in_each_room(library: str) -> None:
         assert everywhere <= NAMED[library]
 
 
-def test_what_everyone_shares_imports_the_standard_library_and_msgspec_only() -> None:
-    """What both sides of the network share depends on nothing that one of them may not have; traces do without."""
+def test_shared_package_imports_only_stdlib_msgspec_and_optional_opentelemetry() -> None:
     allowed = {*sys.stdlib_module_names, "msgspec", "opentelemetry"}
     for path in python_files("edgewater"):
         for name, line in imports(path):
@@ -83,30 +82,27 @@ def test_what_everyone_shares_imports_the_standard_library_and_msgspec_only() ->
             assert inside or name.split(".")[0] in allowed, f"{relative(path)}:{line} imports {name}"
 
 
-def test_the_device_imports_its_two_libraries_only() -> None:
-    """edge_agent imports the standard library, msgspec, paho and itself, and in one module the extra's waitress."""
+def test_agent_imports_only_stdlib_msgspec_paho_and_optional_waitress() -> None:
     allowed = {*sys.stdlib_module_names, "msgspec", "paho", "edge_agent", "edgewater", "waitress"}
     for path in python_files("edge_agent"):
         for name, line in imports(path):
             assert name.split(".")[0] in allowed, f"{relative(path)}:{line} imports {name}"
 
 
-def test_nobody_imports_the_device() -> None:
-    """stream_jobs, lake and edgewater_server start the agent as a process; what they share with it is edgewater."""
+def test_server_packages_do_not_import_the_agent() -> None:
     for path in python_files("stream_jobs", "lake", "edgewater_server"):
         for name, line in imports(path):
             assert name.split(".")[0] != "edge_agent", f"{relative(path)}:{line} imports {name}"
 
 
-def test_no_room_imports_the_tests() -> None:
-    """The product does not depend on its test kit."""
+def test_product_does_not_import_the_tests() -> None:
     for path in python_files(*ROOMS):
         for name, line in imports(path):
             assert name.split(".")[0] != "tests", f"{relative(path)}:{line} imports {name}"
 
 
 def loaded_by(statement: str) -> set[str]:
-    """Top-level modules in a fresh interpreter after `statement`."""
+    """Return the top-level modules that a new interpreter has loaded after `statement`."""
     code = f"{statement}\nimport sys\nprint(*{{name.partition('.')[0] for name in sys.modules}})"
     result = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
@@ -114,12 +110,10 @@ def loaded_by(statement: str) -> set[str]:
 
 
 @pytest.mark.parametrize("module", ["edge_agent", "edge_agent.agent", "edgewater.cli.main", "edgewater"])
-def test_the_device_loads_no_cloud_library(module: str) -> None:
-    """In a fresh interpreter of an environment that has them, the device's modules load none of these libraries."""
+def test_device_modules_load_no_server_library(module: str) -> None:
     others = {"stream_jobs", "lake", "edgewater_server", "flask", "opentelemetry", "waitress"}
     assert not loaded_by(f"import {module}") & {*CLOUD, *others}
 
 
-def test_the_lake_loads_no_broker_and_no_log() -> None:
-    """Somebody who only queries loads neither an MQTT nor a Kafka client."""
+def test_lake_loads_no_mqtt_or_kafka_client() -> None:
     assert not loaded_by("import lake") & {"amqtt", "aiokafka", "faust", "kafka", "paho"}

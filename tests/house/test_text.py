@@ -1,4 +1,4 @@
-"""What the house style asks of text: sentences, paragraphs, sorted names, no forbidden calls, nobody's machine."""
+"""Checks of the repository's conventions: module docstrings, `__all__`, folder names, local paths and dependencies."""
 
 from __future__ import annotations
 
@@ -13,20 +13,18 @@ from tests.house.sources import ROOMS, ROOT, project_files, python_files, relati
 
 FOLDERS_THAT_SAY_NOTHING = {"common", "core", "helpers", "models", "utils"}
 _TEXT = {".cfg", ".ini", ".json", ".md", ".properties", ".py", ".sh", ".toml", ".txt", ".xml", ".yaml", ".yml", ""}
-# In two parts, so that this file does not hold what it forbids.
+# The strings are split so that this file does not match the pattern itself.
 _MACHINE = re.compile(
     "|".join(["/ro" + "ot/", "/ho" + r"me/\w+/", "/wo" + r"rk/\w+", "/Us" + r"ers/\w+/", "/tm" + "p/w/"])
 )
 
 
-def test_every_file_says_what_it_is() -> None:
-    """Each Python file opens with a docstring."""
+def test_every_python_file_has_a_docstring() -> None:
     files = python_files(*ROOMS, "tests", "tools", "benchmarks", "examples")
     assert not [relative(path) for path in files if not ast.get_docstring(tree(path))], "files without a docstring"
 
 
-def test_public_names_are_sorted() -> None:
-    """`__all__`, where there is one, is sorted, without doubles, and every name in it is defined in the module."""
+def test_dunder_all_is_sorted_and_has_no_duplicates() -> None:
     for path in python_files(*ROOMS):
         for node in tree(path).body:
             if isinstance(node, ast.Assign) and any(
@@ -43,22 +41,19 @@ def _ruff_order(name: str) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("room", ROOMS)
-def test_a_packages_public_names_exist(room: str) -> None:
-    """Each name in the package's `__all__` can be had from it."""
+def test_names_in_a_packages_dunder_all_exist(room: str) -> None:
     package = __import__(room)
     missing = [name for name in getattr(package, "__all__", []) if not hasattr(package, name)]
     assert not missing, f"{room}.__all__ names {missing}, which are not there"
 
 
-def test_no_folder_says_nothing() -> None:
-    """No common/, core/, helpers/, models/ or utils/: name the thing."""
+def test_no_folder_or_file_has_a_vague_name() -> None:
     for path in project_files():
         parts = {*path.relative_to(ROOT).parts[:-1], path.stem}
         assert not parts & FOLDERS_THAT_SAY_NOTHING, relative(path)
 
 
-def test_nobodys_machine_is_named() -> None:
-    """No file holds a path of the machine it was written on."""
+def test_no_file_contains_a_developers_local_path() -> None:
     for path in project_files():
         if path.suffix not in _TEXT or path.name == "LICENSE":
             continue
@@ -66,8 +61,7 @@ def test_nobodys_machine_is_named() -> None:
             assert not _MACHINE.search(line), f"{relative(path)}:{number}: {line.strip()[:120]}"
 
 
-def test_the_lock_names_no_index_and_hashes_everything() -> None:
-    """requirements/dev.txt works with any package index, and each requirement has a hash."""
+def test_lock_file_has_hashes_and_names_no_index() -> None:
     text = (ROOT / "requirements" / "dev.txt").read_text("utf-8")
     assert "http" + "://" not in text
     assert "https" + "://" not in text
@@ -77,8 +71,7 @@ def test_the_lock_names_no_index_and_hashes_everything() -> None:
     assert all("--hash=sha256:" in block for block in blocks)
 
 
-def test_the_lock_holds_every_declared_dependency() -> None:
-    """A dependency added to pyproject.toml without `make lock` is noticed."""
+def test_lock_file_has_every_declared_dependency() -> None:
     with (ROOT / "pyproject.toml").open("rb") as file:
         document = tomllib.load(file)
     project = document["project"]
@@ -91,15 +84,13 @@ def test_the_lock_holds_every_declared_dependency() -> None:
     assert not names - locked, f"run `make lock`: {sorted(names - locked)}"
 
 
-def test_the_device_depends_on_two_libraries() -> None:
-    """The base install is paho-mqtt and msgspec, nothing else."""
+def test_base_install_depends_only_on_paho_and_msgspec() -> None:
     with (ROOT / "pyproject.toml").open("rb") as file:
         dependencies = tomllib.load(file)["project"]["dependencies"]
     assert [re.split(r"[<>=]", one)[0] for one in dependencies] == ["paho-mqtt", "msgspec"]
 
 
-def test_every_ignored_rule_has_its_reason() -> None:
-    """A `noqa`, `type: ignore` or `pragma` names its rule, and the ignores in pyproject.toml carry comments."""
+def test_lint_suppressions_name_their_rule_and_global_ignores_have_a_comment() -> None:
     bare = re.compile(r"#\s*(noqa(?!:)|type:\s*ignore(?!\[))")
     for path in python_files(*ROOMS, "tests", "tools", "benchmarks", "examples"):
         if path == Path(__file__):

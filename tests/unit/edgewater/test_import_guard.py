@@ -1,4 +1,4 @@
-"""A person's own `lake.py` or `deploy.py` beside a job, a function or a test."""
+"""Imports when a user's file, such as `lake.py`, has the name of one of Edgewater's packages."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def f(rows): return rows
 
 
 def run(folder: Path, script: str, *command: str) -> subprocess.CompletedProcess[str]:
-    """Run `script` as a file of `folder`, or with a command of edgewater."""
+    """Run `script` from a file in `folder`, either with Python or with an `edgewater` command."""
     (folder / "script.py").write_text(script)
     return subprocess.run(
         [sys.executable, *command, "script.py"],
@@ -34,8 +34,7 @@ def run(folder: Path, script: str, *command: str) -> subprocess.CompletedProcess
 
 
 @pytest.mark.slow
-def test_files_with_our_names_are_in_nobodys_way(tmp_path: Path) -> None:
-    """Nobody imports them, or it is a name that no job needs: then it is the person's."""
+def test_user_files_with_package_names_do_not_conflict_unless_both_are_imported(tmp_path: Path) -> None:
     for name in ("edge_agent", "lake", "stream_jobs"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('this was run')")
     (tmp_path / "deploy.py").write_text("MINE = 7")
@@ -58,7 +57,7 @@ def test_files_with_our_names_are_in_nobodys_way(tmp_path: Path) -> None:
         ("stream_jobs", "edgewater.Job", "log_address"),
     ],
 )
-def test_unused_file_with_our_name_breaks_neither_submodule_imports_nor_hasattr(
+def test_unused_file_with_package_name_breaks_neither_submodule_imports_nor_hasattr(
     tmp_path: Path, package: str, first_use: str, submodule: str
 ) -> None:
     (tmp_path / f"{package}.py").write_text("raise SystemExit('this was run')")
@@ -79,23 +78,20 @@ def test_unused_file_with_our_name_breaks_neither_submodule_imports_nor_hasattr(
         "import lake\nimport stream_jobs.testing",
     ],
 )
-def test_a_file_that_is_imported_itself_has_to_be_renamed(tmp_path: Path, script: str) -> None:
-    """Python has one module of a name: the last line says which file, and what to do."""
+def test_importing_a_conflicting_user_file_asks_to_rename_it(tmp_path: Path, script: str) -> None:
     (tmp_path / "lake.py").write_text("def fetch(): ...")
     last = run(tmp_path, script).stderr.splitlines()[-1]
     assert f"{tmp_path / 'lake.py'} has the name of a package that Edgewater needs here; rename it" in last
 
 
-def test_a_command_says_it_with_the_line(tmp_path: Path) -> None:
-    """Of a job file, in one line."""
+def test_command_reports_the_conflict_in_one_line_with_its_location(tmp_path: Path) -> None:
     (tmp_path / "lake.py").write_text("def fetch(): ...")
     found = run(tmp_path, JOB + "from lake import fetch", "-P", "-m", "edgewater.cli.main", "jobs", "check")
     assert found.stderr.startswith(f"edgewater: script.py:5: {tmp_path / 'lake.py'} has the name of a package")
     assert found.stderr.count("\n") == 1
 
 
-def test_what_is_not_there_is_an_ordinary_error() -> None:
-    """Where no file of that name is about."""
+def test_missing_attribute_without_conflicting_file_is_a_plain_attribute_error() -> None:
     import lake
 
     with pytest.raises(AttributeError, match="module 'lake' has no attribute 'fetch'"):

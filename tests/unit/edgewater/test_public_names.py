@@ -1,4 +1,4 @@
-"""What people import: `from edgewater import ...`, with and without the libraries of the cloud."""
+"""The names that users import from `edgewater`, with and without the server's libraries."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NAMES = ["Job", "Message", "every", "on_stream", "on_topic", "open", "readings",
 
 
 def run(code: str, *options: str) -> subprocess.CompletedProcess[str]:
-    """Run `code` in an interpreter of its own."""
+    """Run `code` in a new interpreter."""
     return subprocess.run(
         [sys.executable, *options, "-c", code],
         cwd=ROOT,
@@ -28,8 +28,7 @@ def run(code: str, *options: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_every_public_name_is_found_and_listed() -> None:
-    """Those that are for functions, jobs, queries and tests; what was looked up once is there."""
+def test_every_public_name_is_importable_and_listed_by_dir() -> None:
     assert [name for name in dir(edgewater) if name in NAMES] == NAMES
     assert all(getattr(edgewater, name) is getattr(edgewater, name) for name in NAMES)
     assert [name for name in dir(edgewater.testing) if name.endswith("Kit")] == ["FunctionKit", "JobKit"]
@@ -38,8 +37,7 @@ def test_every_public_name_is_found_and_listed() -> None:
         _ = edgewater.evry  # type: ignore[attr-defined]
 
 
-def test_a_device_needs_nothing_of_the_cloud() -> None:
-    """Not for functions, their tests or a star import, which leaves Python's `open` alone."""
+def test_device_api_works_without_server_libraries() -> None:
     found = run(
         "import sys\n"
         "for name in ('pyarrow', 'deltalake', 'duckdb', 'kafka', 'faust', 'amqtt'): sys.modules[name] = None\n"
@@ -59,14 +57,13 @@ def test_a_device_needs_nothing_of_the_cloud() -> None:
     )
 
 
-def test_importing_it_loads_nothing_else() -> None:
-    """Neither of ours nor of the standard library: that is what keeps it below 20 ms."""
+def test_importing_edgewater_imports_no_other_module() -> None:
+    """This keeps the import below 20 ms."""
     found = run("import sys; before = set(sys.modules); import edgewater; print(*sorted(set(sys.modules) - before))")
     assert set(found.stdout.split()) <= {"edgewater", "__future__"}, found
 
 
-def test_open_takes_the_folder_of_up_and_the_lakes_own(tmp_path: Path) -> None:
-    """Either is what people have at hand."""
+def test_open_accepts_the_data_folder_or_the_lake_folder(tmp_path: Path) -> None:
     made = lake.open(tmp_path / "edgewater-data" / "lake", create=True)
     for place in ("edgewater-data", "edgewater-data/lake"):
         assert edgewater.open(tmp_path / place).lake_id == made.lake_id

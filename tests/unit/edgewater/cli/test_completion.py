@@ -1,4 +1,4 @@
-"""Completion in real shells: what Tab offers after a command line that was begun."""
+"""Shell completion, tested in real shells."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def needs(shell: str) -> str:
 
 @pytest.fixture(scope="module")
 def scripts() -> dict[str, str]:
-    """What each shell reads."""
+    """The completion script for each shell."""
     return {shell: script(shell) for shell in SHELLS}
 
 
@@ -64,14 +64,13 @@ def folder(tmp_path: Path, scripts: dict[str, str]) -> Path:
 
 
 def offered(found: str) -> set[str]:
-    """Lines without what shells put after a word."""
+    """Return the completions without the descriptions and suffixes that shells append."""
     return {line.split("\t")[0].rstrip("/ ") for line in found.splitlines() if line.strip()}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("line", "expected"), CASES)
-def test_bash(folder: Path, line: str, expected: set[str]) -> None:
-    """bash calls the function with the words so far; what it leaves in COMPREPLY is offered."""
+def test_bash_script_offers_expected_completions(folder: Path, line: str, expected: set[str]) -> None:
     words = line.split(" ")
     code = (
         f"set -u; . ./complete.bash; COMP_WORDS=({' '.join(map(shlex.quote, words))}); COMP_CWORD={len(words) - 1}; "
@@ -87,8 +86,7 @@ def test_bash(folder: Path, line: str, expected: set[str]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("line", "expected"), CASES)
-def test_fish(folder: Path, line: str, expected: set[str]) -> None:
-    """fish says itself what it offers."""
+def test_fish_script_offers_expected_completions(folder: Path, line: str, expected: set[str]) -> None:
     code = f"source complete.fish; complete -C {shlex.quote(line)}"
     done = subprocess.run(
         [needs("fish"), "--no-config", "-c", code],
@@ -100,7 +98,7 @@ def test_fish(folder: Path, line: str, expected: set[str]) -> None:
 
 
 class Typed:
-    """A shell on a terminal of its own, into which is typed."""
+    """An interactive shell on its own pseudo-terminal."""
 
     def __init__(self, command: list[str], folder: Path) -> None:
         self._master, slave = pty.openpty()
@@ -113,11 +111,9 @@ class Typed:
         self._seen = ""
 
     def types(self, text: str) -> None:
-        """As at a keyboard."""
         os.write(self._master, text.encode())
 
     def until_shown(self, pattern: str) -> str:
-        """Wait until the terminal shows it."""
 
         def shown() -> str:
             with contextlib.suppress(BlockingIOError):
@@ -132,7 +128,6 @@ class Typed:
             raise AssertionError(f"{error}; the terminal shows {self._seen!r}") from None
 
     def close(self) -> None:
-        """End the shell."""
         self._process.kill()
         self._process.wait(DEADLINE_S)
         os.close(self._master)
@@ -149,8 +144,7 @@ class Typed:
     ],
 )
 @pytest.mark.parametrize("shell", ["bash", "zsh"])
-def test_typed_at_a_terminal(folder: Path, shell: str, line: str, shown: str) -> None:
-    """Tab completes in place, in an interactive shell that has read the script."""
+def test_tab_completes_in_an_interactive_shell(folder: Path, shell: str, line: str, shown: str) -> None:
     options = {"bash": ["--norc", "--noprofile", "-i"], "zsh": ["-f", "-i"]}[shell]
     begin = {"bash": "", "zsh": "autoload -Uz compinit && compinit -u; "}[shell]
     typed = Typed([needs(shell), *options], folder)
@@ -163,16 +157,15 @@ def test_typed_at_a_terminal(folder: Path, shell: str, line: str, shown: str) ->
         typed.close()
 
 
-def test_every_command_and_option_is_known() -> None:
-    """It is made from the parsers that run: each command is there, and a declared setting is an option."""
+def test_completion_covers_all_commands_and_setting_options() -> None:
     found = {command.path: command for command in commands()}
     assert set(COMMANDS) < set(found[""].subcommands)
     names = {name for option in found["agent run"].options for name in option.names}
     assert {"--drain-timeout-s", "--mqtt", "--help", "-h", "--debug"} <= names
 
 
-def test_making_a_script_loads_no_outside_library() -> None:
-    """A shell's start is not delayed by libraries of the cloud."""
+def test_generating_a_script_imports_no_third_party_library() -> None:
+    """The script is generated at shell startup, which must stay fast."""
     code = (
         "import sys; from edgewater.cli.completion import script; script('bash')\n"
         "heavy = {name.split('.')[0] for name in sys.modules} & set(sys.argv[1:])\nassert not heavy, heavy"

@@ -1,4 +1,4 @@
-"""Names, reasons and payloads that steer a terminal, through the commands that print them: only text comes out."""
+"""Commands escape terminal control sequences in the names, reasons and payloads that they print."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PAYLOAD = json.dumps({EVIL: 1}, ensure_ascii=False)
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A directory as `edgewater up` leaves it: a lake, status files and a spool, all full of it."""
+    """A data folder whose lake, status files and spool all contain control sequences."""
     folder = tmp_path_factory.mktemp("hostile")
     at = pa.array([datetime(2026, 1, 1, tzinfo=UTC)], pa.timestamp("us", tz="UTC"))
     rows = {"ts": at, "device": [EVIL], "epoch": [5], "seq": [1], "row": pa.array([0], pa.int32()), "received_at": at}
@@ -84,10 +84,10 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         "|EVIL",
     ],
 )  # fmt: skip
-def test_commands_only_show(
+def test_commands_escape_control_sequences(
     folder: Path, line: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each command; what follows | is one argument, in which the names stand for what they hold above."""
+    """In each case the text after | is one argument, in which names stand for the constants above."""
     monkeypatch.chdir(folder)
     words, _, last = line.partition("|")
     last = last.replace("PAYLOAD", PAYLOAD).replace("EVIL", EVIL)

@@ -1,4 +1,4 @@
-"""The command `edgewater`: its commands, what it imports, and how it fails."""
+"""The `edgewater` command: dispatch, help, imports and error reporting."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[4]
 
 
 def command_that(monkeypatch: pytest.MonkeyPatch, error: Exception | int) -> None:
-    """A command `test` whose subcommand `go` raises or returns `error`."""
+    """Register a command `test` whose subcommand `go` raises or returns `error`."""
 
     def add(parser: argparse.ArgumentParser) -> None:
         subcommands = parser.add_subparsers(required=True)
@@ -41,16 +41,16 @@ def command_that(monkeypatch: pytest.MonkeyPatch, error: Exception | int) -> Non
 
 class TestErrors:
     @pytest.mark.parametrize("error", [StopError("do this"), RetryError("do this")])
-    def test_one_line_and_status_one(
+    def test_expected_error_prints_one_line_and_exits_with_1(
         self, error: Exception, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        """An error raised on purpose is one line for a person, without a traceback."""
         command_that(monkeypatch, error)
         assert main(["test", "go"]) == 1
         assert capsys.readouterr().err == "edgewater: do this\n"
 
-    def test_debug_shows_where(self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-        """With --debug the traceback comes first."""
+    def test_debug_prints_the_traceback(
+        self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    ) -> None:
         command_that(monkeypatch, StopError("do this"))
         assert main(["--debug", "test", "go"]) == 1
         assert "Traceback" in capsys.readouterr().err
@@ -59,30 +59,27 @@ class TestErrors:
         ("module", "extra"),
         [("pyarrow.parquet", "lake"), ("faust", "stream"), ("amqtt.broker", "embedded"), ("x", "all")],
     )
-    def test_a_missing_package_names_the_extra(
+    def test_missing_package_names_the_extra_to_install(
         self, module: str, extra: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        """What to install, in one line."""
         command_that(monkeypatch, ModuleNotFoundError(f"No module named '{module}'", name=module))
         assert main(["test", "go"]) == 1
         err = capsys.readouterr().err
         assert f"pip install 'edgewater[{extra}]'" in err
         assert err.count("\n") == 1
 
-    def test_a_missing_module_of_ours_is_a_fault(
+    def test_missing_edgewater_module_is_reported_as_a_bug(
         self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        """A module of Edgewater itself that is missing is no matter of extras."""
         command_that(monkeypatch, ModuleNotFoundError("No module named 'lake.cli.commands'", name="lake.cli.commands"))
         assert main(["test", "go"]) == 70
         err = capsys.readouterr().err
         assert "this is a bug in Edgewater" in err
         assert "pip install" not in err
 
-    def test_a_fault_is_one_line_that_says_so(
+    def test_unexpected_error_exits_with_70_and_debug_works_in_any_position(
         self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        """A fault of the program has a status of its own; --debug, before or after the command, shows where it is."""
         command_that(monkeypatch, ValueError("a fault"))
         assert main(["test", "go"]) == 70
         assert capsys.readouterr().err == (
@@ -111,10 +108,9 @@ class TestErrors:
             (StopError("device \x1b[2Jpump\nsecond line"), "device \\x1b[2Jpump\n  second line"),
         ],
     )
-    def test_what_the_system_refuses(
+    def test_system_error_is_explained_with_the_next_step(
         self, error: Exception, words: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        """A full disk, missing rights, a taken port and so on: the path, what it means, and the next step."""
         command_that(monkeypatch, error)
         assert main(["test", "go"]) == 1
         err = capsys.readouterr().err
@@ -122,13 +118,11 @@ class TestErrors:
         assert words in err
         assert "Traceback" not in err
 
-    def test_a_system_error_about_nothing_is_a_fault(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """An error of the system without a path, of a kind that nobody expected, has to be reported."""
+    def test_os_error_without_path_or_known_errno_is_reported_as_a_bug(self, monkeypatch: pytest.MonkeyPatch) -> None:
         command_that(monkeypatch, OSError(errno.EBADF, "Bad file descriptor"))
         assert main(["test", "go"]) == 70
 
-    def test_ctrl_c(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Ctrl-C is status 130, as shells have it."""
+    def test_ctrl_c_exits_with_130(self, monkeypatch: pytest.MonkeyPatch) -> None:
 
         def interrupted(_name: str, _parser: argparse.ArgumentParser) -> None:
             raise KeyboardInterrupt
@@ -138,13 +132,11 @@ class TestErrors:
 
 
 class TestCommands:
-    def test_the_status_is_the_subcommands(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """What a subcommand returns is the exit status."""
+    def test_subcommand_result_is_the_exit_status(self, monkeypatch: pytest.MonkeyPatch) -> None:
         command_that(monkeypatch, 3)
         assert main(["test", "go"]) == 3
 
-    def test_an_unknown_command(self, capsys: pytest.CaptureFixture[str]) -> None:
-        """The nearest command is suggested."""
+    def test_mistyped_command_suggests_the_closest(self, capsys: pytest.CaptureFixture[str]) -> None:
         assert main(["lak"]) == 2
         assert "did you mean lake?" in capsys.readouterr().err
 
@@ -153,18 +145,17 @@ class TestCommands:
         [("start", "did you mean up?"), ("SQL", "did you mean query?"), ("ps", "did you mean status?"),
          ("tables", "did you mean lake tables?"), ("stop", "stop `edgewater up` with Ctrl-C")],
     )  # fmt: skip
-    def test_a_command_of_other_programs(self, word: str, told: str, capsys: pytest.CaptureFixture[str]) -> None:
-        """What others call it leads to ours."""
+    def test_command_name_from_other_programs_suggests_the_equivalent(
+        self, word: str, told: str, capsys: pytest.CaptureFixture[str]
+    ) -> None:
         assert main([word]) == 2
         assert told in capsys.readouterr().err
 
-    def test_an_unlike_command(self, capsys: pytest.CaptureFixture[str]) -> None:
-        """Where none is near, all are listed."""
+    def test_unknown_command_without_similar_name_lists_all_commands(self, capsys: pytest.CaptureFixture[str]) -> None:
         assert main(["zzzz"]) == 2
         assert "up, import, query" in capsys.readouterr().err
 
-    def test_options_after_the_command_are_the_commands(self, capsys: pytest.CaptureFixture[str]) -> None:
-        """`edgewater agent run --help` is the subcommand's help, with every setting."""
+    def test_help_after_a_subcommand_lists_its_settings(self, capsys: pytest.CaptureFixture[str]) -> None:
         with pytest.raises(SystemExit) as ended:
             main(["agent", "run", "--help"])
         assert ended.value.code == 0
@@ -173,10 +164,9 @@ class TestCommands:
         assert "--drain-timeout-s" in out
 
     @pytest.mark.parametrize("words", [["--help"], ["-h"], ["help"], ["--debug", "--help"]])
-    def test_help_fits_a_screen_and_starts_with_what_people_do_first(
+    def test_short_help_fits_a_screen_and_starts_with_common_commands(
         self, words: list[str], capsys: pytest.CaptureFixture[str]
     ) -> None:
-        """24 lines of 80 columns, and the shell's prompt below them."""
         assert main(words) == 0
         lines = capsys.readouterr().out.splitlines()
         assert len(lines) < 24
@@ -184,8 +174,9 @@ class TestCommands:
         assert re.findall(r"^  (\w+)", "\n".join(lines), re.MULTILINE)[:4] == ["up", "import", "query", "status"]
 
     @pytest.mark.parametrize("words", [["help", "--all"], ["--help", "--all"], ["--debug", "--help", "--all"]])
-    def test_all_commands_are_one_command_further(self, words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-        """Each once, in a group."""
+    def test_full_help_lists_every_command_in_one_group(
+        self, words: list[str], capsys: pytest.CaptureFixture[str]
+    ) -> None:
         assert main(words) == 0
         out = capsys.readouterr().out
         assert max(map(len, out.splitlines())) <= 80
@@ -199,8 +190,8 @@ class TestCommands:
             assert command in COMMANDS
             assert not subcommand or subcommand in command_parser(command).subcommands
 
-    def test_help_loads_neither_parsers_nor_logging(self) -> None:
-        """That is what makes it fast."""
+    def test_help_imports_neither_argparse_nor_logging(self) -> None:
+        """This is what makes the help fast."""
         code = (
             "import sys; from edgewater.cli.main import main; main(['--help'])\n"
             "slow = {'argparse', 'logging', 'dataclasses', 'typing', 'importlib.metadata'} & set(sys.modules)\n"
@@ -210,8 +201,7 @@ class TestCommands:
             [sys.executable, "-S", "-c", code], check=True, timeout=DEADLINE_S, cwd=ROOT, stdout=subprocess.DEVNULL
         )
 
-    def test_every_example_is_understood(self) -> None:
-        """Each command line that a help text shows parses with the parsers that it belongs to."""
+    def test_every_example_in_the_help_parses(self) -> None:
         shown = re.findall(r"^  edgewater (.*?)(?:  .*| [<>|] .*)?$", help_text(), re.MULTILINE)
         for name in COMMANDS:
             for parser in [command_parser(name), *command_parser(name).subcommands.values()]:
@@ -221,13 +211,11 @@ class TestCommands:
             command, *rest = shlex.split(line)
             command_parser(command).parse_args(rest)
 
-    def test_version(self, capsys: pytest.CaptureFixture[str]) -> None:
-        """`--version` prints one line."""
+    def test_version_option_prints_the_version(self, capsys: pytest.CaptureFixture[str]) -> None:
         assert main(["--version"]) == 0
         assert capsys.readouterr().out.startswith("edgewater ")
 
-    def test_only_the_wanted_command_is_imported(self) -> None:
-        """`edgewater agent` loads nothing of the other rooms, and help alone nothing of the agent."""
+    def test_agent_command_imports_no_server_package(self) -> None:
         code = (
             "import sys; from edgewater.cli.main import main\n"
             "try: main(['agent', '--help'])\n"

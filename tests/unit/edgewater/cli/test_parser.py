@@ -1,4 +1,4 @@
-"""Command lines that cannot be understood: one line with what is wrong, the nearest right word, and the next step."""
+"""The argument parser's error messages and help formatting."""
 
 from __future__ import annotations
 
@@ -53,10 +53,9 @@ def parser() -> Parser:
         ("start --device x --dry=1 f", "option --dry takes no value, but has '1';"),
     ],
 )
-def test_one_line_with_the_nearest_word_and_the_next_step(
+def test_invalid_command_line_prints_one_line_and_exits_with_2(
     line: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Options, subcommands, choices, numbers, missing and extra arguments; status 2, no usage dump, no password."""
     with pytest.raises(SystemExit) as ended:
         parser().parse_args(line.split())
     assert ended.value.code == 2
@@ -66,21 +65,19 @@ def test_one_line_with_the_nearest_word_and_the_next_step(
     assert "secret" not in err
 
 
-def test_what_is_right_is_taken() -> None:
-    """The same values as argparse gives; --debug may stand at the subcommand; after -- all is argument."""
+def test_valid_command_line_parses_as_with_argparse() -> None:
     found = parser().parse_args(["start", "--device", "x", "--speed=1.5", "--debug", "--", "--odd"])
     assert (found.device, found.speed, found.file, found.debug) == ("x", 1.5, "--odd", True)
     assert not hasattr(parser().parse_args(["stop"]), "debug")
 
 
-def test_a_text_that_begins_like_an_option() -> None:
-    """SQL with a leading comment is a text, as argparse has it for whatever has a blank in it."""
+def test_argument_with_leading_dashes_and_a_space_is_not_an_option() -> None:
+    """SQL may start with a comment."""
     found = parser().parse_args(["start", "--device", "x", "-- how many\nSELECT 1"])
     assert found.file == "-- how many\nSELECT 1"
 
 
-def test_examples_are_shown_as_written(capsys: pytest.CaptureFixture[str]) -> None:
-    """Line breaks and blanks of an epilog stay; a long list of options is not repeated in the usage."""
+def test_help_keeps_epilog_layout_and_shortens_long_usage(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         parser().parse_args(["start", "--help"])
     assert ended.value.code == 0

@@ -1,4 +1,4 @@
-"""`edgewater settings`: the sample file loads, and has every section."""
+"""The sample file that `edgewater settings` prints."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from edgewater.settings.sections import SECTIONS
 
 
 @pytest.mark.parametrize("section", SECTIONS)
-def test_the_sample_loads_as_the_defaults(
+def test_uncommented_sample_loads_as_the_defaults(
     section: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Printed, uncommented and read again, it says what is the default anyway."""
     assert main(["settings", section]) == 0
     text = re.sub(r"^# (\w+ = )", r"\1", capsys.readouterr().out, flags=re.MULTILINE)
     cls = declaration(section)
@@ -28,7 +27,6 @@ def test_the_sample_loads_as_the_defaults(
     assert load(cls, section, file=file, environment={}) == cls()
 
 
-def test_all_sections_are_one_file(capsys: pytest.CaptureFixture[str]) -> None:
-    """Without a section every one is printed, and the whole is TOML."""
+def test_sample_without_section_is_toml_with_all_sections(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["settings"]) == 0
     assert list(tomllib.loads(capsys.readouterr().out)) == list(SECTIONS)

@@ -1,4 +1,4 @@
-"""Names of sensors, places and units in the languages and code pages that people have: read right, or asked about."""
+"""Code page detection on names of sensors, places and units in many languages."""
 
 import random
 from collections import Counter
@@ -165,7 +165,7 @@ WITHOUT_QUESTION = ("German", "French", "Spanish", "Danish", "Norwegian", "Swedi
 
 
 def outcome(path, names, page):
-    """What becomes of a table with these names: right, asked with the answer that is right, or how it was misread."""
+    """Return "right", "asked" (with the right answer on offer), or a description of how these names were misread."""
     path.write_bytes(("time;" + ";".join(names) + "\n2024-03-13 08:00" + ";21" * len(names) + "\n").encode(page))
     plan = plan_of(path)
     if isinstance(plan, Plan):
@@ -178,8 +178,8 @@ def outcome(path, names, page):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("language", WORDS)
-def test_letters_are_read_right_or_asked_about(tmp_path, language):
-    """Drawn by seed, one name beyond ASCII or three; the languages of most users are never asked about in cp1252."""
+def test_code_page_is_detected_correctly_or_the_user_is_asked(tmp_path, language):
+    """The most common languages in cp1252 must never lead to a question."""
     draw = random.Random(language)
     pages, words = WORDS[language]
     for page in pages.split():

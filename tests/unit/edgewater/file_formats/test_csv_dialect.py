@@ -1,4 +1,4 @@
-"""One table in the dialects that programs and people write, drawn by seed, and read back."""
+"""One table written in randomly chosen CSV dialects and read back."""
 
 import csv
 import gzip
@@ -19,7 +19,7 @@ TITLES = ("", "Station 12\n\n", "# station 12\n# units: see below\n", "Exported\
 
 
 def written(seed):
-    """The bytes of a file, and the readings in it."""
+    """Return the bytes of a file and the readings in it."""
     draw = random.Random(seed)
     delimiter, form = draw.choice(",;\t|"), draw.choice(DATES)
     sign = draw.choice(".,") if delimiter != "," else "."
@@ -44,8 +44,7 @@ def written(seed):
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_table_is_the_same_in_every_dialect(tmp_path, seed):
-    """Nothing is asked, rejected or changed."""
+def test_table_reads_back_unchanged_in_every_dialect(tmp_path, seed):
     data, readings = written(seed)
     path = tmp_path / "file"
     path.write_bytes(data)

@@ -1,4 +1,4 @@
-"""Times of day as people and programs write them."""
+"""Parsing times of day."""
 
 from __future__ import annotations
 
@@ -16,14 +16,12 @@ from edgewater.file_formats.date_formats import SECOND_US, clock_of
         ("23:00-00:00", "23:00:00"), ("23:59:60", "24:00:00"),
     ],
 )  # fmt: skip
-def test_each_way_to_write_a_time_of_day(text: str, time: str) -> None:
-    """Also at midnight and noon."""
+def test_time_of_day_is_parsed_in_every_format(text: str, time: str) -> None:
     hour, minute, second = map(int, time.split(":"))
     assert clock_of(text) == ((hour * 60 + minute) * 60 * SECOND_US + second * SECOND_US, None)
 
 
 @pytest.mark.parametrize("text", ["", "25:00", "24:01", "8:60", "8:00:61", "8 xm", "1234567"])
-def test_what_is_no_time_of_day(text: str) -> None:
-    """One beyond each limit."""
+def test_out_of_range_time_of_day_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="no time of day"):
         clock_of(text)

@@ -1,4 +1,4 @@
-"""Files as people have them, each cause with a table of some lines that the test writes."""
+"""Format detection and reading, tested on small files that each show one peculiarity of real files."""
 
 import bz2
 import gzip
@@ -26,14 +26,14 @@ from edgewater.file_formats.plan_description import time_text
 
 
 def read(path, **options):
-    """The plan, and its readings as (time, device, name, value) in the order of time."""
+    """Return the plan and its readings as (time, device, name, value), sorted by time."""
     plan = plan_of(path, Options(**options))
     assert isinstance(plan, Plan), plan.text()
     return plan, rows_of(plan, path)
 
 
 def rows_of(plan, path, after=None):
-    """The readings behind a position; no row may be rejected."""
+    """Return the readings after a position, asserting that no row is rejected."""
     found = []
     for batch in read_batches(plan, path, after):
         assert not batch.rejected
@@ -45,7 +45,7 @@ def rows_of(plan, path, after=None):
 
 @pytest.fixture
 def saved(tmp_path):
-    """Write a text as a file."""
+    """A function that writes its argument to a file and returns the path."""
 
     def save(text, encoding="utf-8"):
         path = tmp_path / "file"
@@ -83,8 +83,7 @@ PLAIN = "time,t\n2024-03-13 08:00,21.5\n2024-03-13 08:15,21.75\n"
         ("2024-03-13 08:00-08:15", "2024-03-13 08:15-08:30"),
     ],
 )
-def test_times_in_many_spellings(saved, times):
-    """One table, whatever program wrote its times."""
+def test_timestamp_formats_give_the_same_readings(saved, times):
     text = f"time;t\n{times[0]};21.5\n{times[1]};21.75\n"
     assert read(saved(text))[1] == TWO
 
@@ -118,20 +117,18 @@ def test_times_in_many_spellings(saved, times):
         "time,name,value\n2024-03-13 08:00,t,21.5\n2024-03-13 08:15,t,21.75\n2024-03-13 08:20,u,\n",
     ],
 )
-def test_tables_in_many_layouts(saved, text):
-    """One table, whatever stands around it and between its cells."""
+def test_table_layouts_give_the_same_readings(saved, text):
     assert read(saved(text))[1] == TWO
 
 
-def test_names_below_merged_cells(saved):
-    """A spreadsheet's heading over two columns names neither."""
+def test_column_names_are_found_below_merged_heading_cells(saved):
     found = read(saved("time;Hall 3;\n;t;u\n2024-03-13 08:00;21.5;1\n2024-03-13 08:15;21.75;2\n"))[1]
     assert [row for row in found if row[1] != "u"] == TWO
     assert len(found) == 4
 
 
-def test_days_with_few_digits_are_full_seconds(saved):
-    """A spreadsheet's 8 o'clock is no 07:59:59.97."""
+def test_spreadsheet_days_with_few_digits_round_to_whole_seconds(saved):
+    """Otherwise 08:00 would be read as 07:59:59.97."""
     path = saved("time;t\n45364.333333;21.5\n45364.343750;21.75\n")
     plan = read(path, time_unit="days")[0]
     assert [ts % 60_000_000 for batch in read_batches(plan, path) for part in batch.numbers for ts in part.ts_us] == [
@@ -141,14 +138,13 @@ def test_days_with_few_digits_are_full_seconds(saved):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp1252", "latin-1"])
-def test_encodings(saved, encoding):
-    """Names keep their letters."""
+def test_non_ascii_names_survive_each_encoding(saved, encoding):
     path = saved("Zeit;Wärme\n2024-03-13 08:00;21,5\n", encoding)
     assert read(path)[1] == [("03-13 08:00", "Wärme", 21.5)]
 
 
-def test_half_a_character_at_the_end_makes_no_number(saved):
-    """A file is cut anywhere: the last line may say 3 or 3.5."""
+def test_value_ending_in_a_truncated_character_is_not_a_number(saved):
+    """The truncated value could have been 3 or 3.5."""
     text = "time,v\n2024-03-13 08:00,1\n2024-03-13 08:01,2\n2024-03-13 08:02,3\n"
     found = read(saved(text.encode("utf-16")[:-1]))
     assert found[1] == [("03-13 08:00", "v", 1), ("03-13 08:01", "v", 2), ("03-13 08:02", "v", "3\ufffd")]
@@ -164,13 +160,12 @@ def test_half_a_character_at_the_end_makes_no_number(saved):
         ("cp1252", "Strøm"), ("cp1252", "Umidità"), ("cp1252", "m³/h"), ("shift_jis", "温度"),
     ],
 )  # fmt: skip
-def test_other_code_pages(saved, encoding, name):
-    """The letters themselves tell the code page."""
+def test_legacy_code_page_is_detected_from_the_text(saved, encoding, name):
     assert read(saved(f"time;{name}\n2024-03-13 08:00;21,5\n", encoding))[1] == [("03-13 08:00", name, 21.5)]
 
 
 def by_arrow(codec):
-    """Packs as programs do that use Arrow, zstd or lz4."""
+    """Return a function that compresses with Arrow's zstd or lz4 codec."""
 
     def pack(data):
         arrow = pytest.importorskip("pyarrow")
@@ -182,8 +177,7 @@ def by_arrow(codec):
     return pack
 
 
-def test_packed_files(tmp_path, saved):
-    """Packing is seen in the bytes, not in the name."""
+def test_compression_is_detected_from_content(tmp_path, saved):
     for pack in (gzip.compress, bz2.compress, lzma.compress, by_arrow("zstd"), by_arrow("lz4")):
         assert read(saved(pack(PLAIN.encode())))[1] == TWO
     with zipfile.ZipFile(tmp_path / "z", "w") as archive:
@@ -192,8 +186,7 @@ def test_packed_files(tmp_path, saved):
 
 
 @pytest.mark.parametrize("mode", ["w", "w:gz"])
-def test_an_archive_is_refused(tmp_path, saved, mode):
-    """Also where it is packed."""
+def test_tar_archive_is_rejected(tmp_path, saved, mode):
     archive = tmp_path / "file.tar"
     with tarfile.open(archive, mode) as tar:
         tar.add(saved(PLAIN), "a.csv")
@@ -201,8 +194,7 @@ def test_an_archive_is_refused(tmp_path, saved, mode):
         plan_of(archive)
 
 
-def test_parquet(tmp_path):
-    """Its types stay what they are: times in UTC, structs as a.b."""
+def test_parquet_keeps_utc_times_and_flattens_structs(tmp_path):
     pa = pytest.importorskip("pyarrow")
     pq = pytest.importorskip("pyarrow.parquet")
     us = pa.array([1710316800000000, 1710317700000000], pa.timestamp("us", "Europe/Berlin"))
@@ -216,8 +208,7 @@ def test_parquet(tmp_path):
     ]
 
 
-def test_commas_in_texts_beside_numbers(saved):
-    """Of a cell that was typed as a text the comma is no thousands mark; where it may be one, it is asked."""
+def test_comma_in_text_cell_among_numbers_is_decimal_or_asked_about(saved):
     line = '{"time":"2024-03-13T08:00Z","t":%s}\n{"time":"2024-03-13T08:15Z","t":%s}'
     assert read(saved(line % ("21.5", '"21,75"')))[1] == TWO
     question = plan_of(saved(line % ("21.125", '"1,250"')))
@@ -226,8 +217,8 @@ def test_commas_in_texts_beside_numbers(saved):
     assert read(saved(line % ("21.125", '"1,250"')), decimal=",")[1][0][2] == 21.125
 
 
-def test_a_workbook_beyond_its_limit_is_refused(tmp_path, monkeypatch):
-    """Its cells are held in memory, and a small ZIP may hold many."""
+def test_workbook_above_the_size_limit_is_rejected(tmp_path, monkeypatch):
+    """Its cells are held in memory, and a small ZIP can contain very many."""
     pytest.importorskip("python_calamine")
     with zipfile.ZipFile(tmp_path / "x.xlsx", "w", zipfile.ZIP_DEFLATED) as archive:
         archive.writestr("xl/worksheets/sheet1.xml", " " * 3_000_000)
@@ -259,19 +250,18 @@ def test_a_workbook_beyond_its_limit_is_refused(tmp_path, monkeypatch):
         (("idle", "7"), ["idle", 7]),
     ],
 )
-def test_values_in_many_spellings(saved, cells, values):
-    """All cells of a column decide how each is read."""
+def test_number_format_is_decided_by_all_cells_of_a_column(saved, cells, values):
     text = f"time;v\n2024-03-13 08:00;{cells[0]}\n2024-03-13 08:15;{cells[1]}\n"
     assert [value for _, _, value in read(saved(text))[1]] == values
 
 
 def of_days(name, days):
-    """A table with numbers from 1 on beside each date, up to the day's, and the number again as its value."""
+    """Return a table that numbers each date's rows from 1, with the same number as the value."""
     return f"date,{name},v\n" + "".join(f"{day},{at},{at}\n" for day in days for at in range(1, days[day] + 1))
 
 
 def three_days(name, count):
-    """The same, of three days with so many numbers."""
+    """Return such a table for three days with the given number of rows each."""
     return of_days(name, dict.fromkeys(("2024-03-13", "2024-03-14", "2024-03-15"), count))
 
 
@@ -301,8 +291,7 @@ def three_days(name, count):
         ),
     ],
 )
-def test_what_two_plans_fit_is_asked(saved, text, options):
-    """Each answer, given with its option, is a plan of its own."""
+def test_ambiguous_file_gives_a_question_whose_answers_give_different_plans(saved, text, options):
     path = saved(text, "latin-1")
     question = plan_of(path)
     assert isinstance(question, Question)
@@ -318,23 +307,20 @@ def test_what_two_plans_fit_is_asked(saved, text, options):
     assert len(rows) == sum(bool(answer.value) for answer in question.answers)
 
 
-def test_a_late_row_decides_for_all(saved):
-    """The day and month of the first rows are known only from the last one."""
+def test_last_row_can_decide_the_date_order(saved):
     days = "".join(f"{day:02}/01/2024 08:00,{day}\n" for day in (1, 2, 3, 4, 13))
     rows = read(saved("time,v\n" + "01/01/2024 07:00,0\n" * 20_000 + days))[1]
     assert rows[-1] == ("01-13 08:00", "v", 13)
 
 
-def test_rows_that_go_on_over_midnight_decide(saved):
-    """Hourly rows of three days are not the first hours of three months."""
+def test_continuity_across_midnight_decides_the_date_order(saved):
     hours = "".join(f"01/{day:02}/2024 {hour:02}:00,1\n" for day in (1, 2, 3) for hour in range(24))
     plan, _ = read(saved("time,v\n" + hours))
     assert plan.time.order == "mdy"
 
 
 @pytest.mark.parametrize(("name", "count"), [("Settlement Period", 48), ("Intervall", 96), ("half hour", 48)])
-def test_numbered_intervals_of_a_day(saved, name, count):
-    """Meters write 1 to 48 for the half hours of a day; the day on which clocks go forward has an hour less."""
+def test_numbered_intervals_become_timestamps_also_on_a_short_dst_day(saved, name, count):
     text = of_days(name, {"30/03/2024": count, "31/03/2024": count - count // 24})
     plan, rows = read(saved(text), timezone="Europe/London")
     minutes = 1440 // count
@@ -343,8 +329,8 @@ def test_numbered_intervals_of_a_day(saved, name, count):
     assert rows[-1] == (f"03-31 22:{60 - minutes}", "v", count - count // 24)
 
 
-def test_an_interval_that_a_day_does_not_have_costs_its_row(saved):
-    """Half an hour behind the end of a short day would be the next day's."""
+def test_interval_beyond_the_end_of_its_day_is_rejected(saved):
+    """It would otherwise fall on the next day."""
     path = saved(of_days("period", {"30/03/2024": 48, "31/03/2024": 47}))
     plan = plan_of(path, Options(timezone="Europe/London"))
     assert isinstance(plan, Plan)
@@ -352,8 +338,7 @@ def test_an_interval_that_a_day_does_not_have_costs_its_row(saved):
 
 
 @pytest.mark.parametrize("newest_first", [False, True])
-def test_an_hour_that_comes_twice(saved, newest_first):
-    """The order of rows tells its two times apart, for each device."""
+def test_repeated_dst_hour_is_resolved_by_row_order_per_device(saved, newest_first):
     local = ["01:30", "02:00", "02:30", "02:00", "02:30", "03:00"]
     rows = [f"2024-10-27 {time},{device},1\n" for time in local for device in "ab"]
     path = saved("time,d,v\n" + "".join(reversed(rows) if newest_first else rows))
@@ -362,15 +347,13 @@ def test_an_hour_that_comes_twice(saved, newest_first):
     assert [row[0][3:] for row in found] == [time for time in utc for _ in "ab"]
 
 
-def test_a_clock_that_keeps_winter_time_is_asked_for(saved):
-    """Its rows stand in the hour that the zone left out in March."""
+def test_timestamps_in_the_skipped_dst_hour_ask_for_a_fixed_zone(saved):
     question = plan_of(saved("time,v\n2024-03-31 01:30,1\n2024-03-31 02:30,2\n"), Options(timezone="Europe/Berlin"))
     assert isinstance(question, Question)
     assert question.answers[0].option == "--timezone Etc/GMT-1"
 
 
-def test_a_resumed_plan_reads_the_rest(saved):
-    """Plan and position go through JSON, as an import keeps them."""
+def test_plan_and_position_resume_after_a_json_round_trip(saved):
     lines = "".join(f"2024-10-27 {at // 60 % 24:02}:{at % 60:02}:00,{at}\n" for at in range(1440))
     path = saved("remark\n\ntime,v\n" + lines * 20)
     plan, everything = read(path, timezone="Europe/Berlin")
@@ -383,8 +366,7 @@ def test_a_resumed_plan_reads_the_rest(saved):
     assert set(rest) <= set(everything)
 
 
-def test_damaged_lines_cost_themselves(saved):
-    """A quote without an end and a line that was cut are told with their lines; the others are read."""
+def test_damaged_lines_are_rejected_and_other_rows_are_read(saved):
     path = saved('"time","v"\n"2024-03-13 08:0\n"2024-03-13 08:15","2"\n"2024-03-13 08:30"\n"2024-03-13 08:45","4"\n')
     plan = plan_of(path)
     assert isinstance(plan, Plan)
@@ -393,8 +375,7 @@ def test_damaged_lines_cost_themselves(saved):
     assert [bad.row for batch in batches for bad in batch.rejected] == [2, 4]
 
 
-def test_a_bad_time_costs_its_row(saved):
-    """Also in a file of three rows, whether its times are texts or numbers."""
+def test_invalid_timestamp_rejects_only_its_row(saved):
     for times in (("2024-03-13 08:00", "2024-03-13 08:15"), ("1710316800", "1710317700")):
         path = saved(f"time,t\n{times[0]},21.5\nyesterday,2\n{times[1]},21.75\n")
         plan = plan_of(path)
@@ -404,8 +385,7 @@ def test_a_bad_time_costs_its_row(saved):
         assert [bad.text for bad in batch.rejected] == ["yesterday,2"]
 
 
-def test_the_explicit_options_say_the_same(saved):
-    """What a preview shows as a command line gives the same plan."""
+def test_explicit_options_from_a_plan_give_the_same_readings(saved):
     path = saved("Datum;Uhrzeit;Raum;Wärme\n13.03.2024;08:00;Küche;21,5\n13.03.2024;08:15;Bad;22\n", "cp1252")
     plan, rows = read(path, device_column="Raum", timezone="Europe/Berlin")
     words = plan_to_arguments(plan)
@@ -430,42 +410,38 @@ def test_the_explicit_options_say_the_same(saved):
         ("date,00:00,00:30,01:00\n2024-03-13,1,2,3\n2024-03-14,1,2,3\n", "a row for each"),
     ],
 )
-def test_a_file_without_a_table_is_refused_with_the_reason(saved, text, reason):
-    """The message says what was looked for."""
+def test_file_without_a_table_is_rejected_with_the_reason(saved, text, reason):
     with pytest.raises(StopError, match=reason):
         plan_of(saved(text))
 
 
-def test_a_packed_archive_is_named(saved):
-    """Its first file's name is no line of a table."""
+def test_compressed_tar_archive_is_not_read_as_a_table(saved):
     path = saved(gzip.compress(b"a.csv".ljust(257, b"\0") + b"ustar" + bytes(250) + PLAIN.encode()))
     with pytest.raises(StopError, match="is a tar archive"):
         plan_of(path)
 
 
-def test_a_long_cell_costs_no_more_than_its_length(saved):
-    """A picture in base64 beside an accent; with time that grows with its square this would end at the time limit."""
+def test_long_cell_is_processed_in_linear_time(saved):
+    """With quadratic time this test would hit its timeout."""
     picture = "iVBORwKGgo" * 6_000
     lines = [f"2024-03-13 08:{minute},caf\u00e9,{picture},{minute}\n" for minute in (10, 20)]
     rows = read(saved("".join(["time,note,picture,v\n", *lines]), encoding="latin-1"))[1]
     assert {10.0, 20.0} < {value for *_, value in rows}
 
 
-def test_a_line_full_of_quotes_is_soon_judged(saved):
-    """Nearly line protocol, with ever more ways to read its quotes."""
+def test_line_full_of_quotes_is_rejected_without_backtracking(saved):
+    """The line almost matches the pattern for InfluxDB's line protocol."""
     line = "room state=" + ",state=".join(['"warm"'] * 2_000)
     with pytest.raises(StopError, match="no table of values"):
         plan_of(saved(f"{line} soon\n"))
 
 
-def test_values_with_gaps_number_no_intervals(saved):
-    """A column of many whole numbers beside dates is a measurement."""
+def test_integers_with_gaps_are_not_interval_numbers(saved):
     plan = plan_of(saved("date,v\n" + "".join(f"2024-03-{13 + at // 24},{at % 24 * 3}\n" for at in range(48))))
     assert isinstance(plan, Plan)
 
 
-def test_lists_in_json_are_columns(saved):
-    """Each entry under its number."""
+def test_json_list_items_become_numbered_columns(saved):
     lines = [f'{{"time": "2024-03-13T08:{minute}:00Z", "axis": [1.5, {minute}]}}\n' for minute in (10, 25)]
     assert read(saved("".join(lines)))[1] == [
         ("03-13 08:10", "axis.0", 1.5), ("03-13 08:10", "axis.1", 10.0),
@@ -473,8 +449,7 @@ def test_lists_in_json_are_columns(saved):
     ]  # fmt: skip
 
 
-def test_shapes_beyond_their_number_are_counted_only(monkeypatch):
-    """As many as may be are kept, with an example."""
+def test_shapes_beyond_the_limit_are_counted_but_not_stored(monkeypatch):
     monkeypatch.setattr(column_profile, "SHAPES_MAX", 2)
     column = column_profile.ColumnSurvey()
     column.add(["1", "a-b"], [1, 2])
@@ -482,8 +457,7 @@ def test_shapes_beyond_their_number_are_counted_only(monkeypatch):
     assert (len(column.examples), column.other_cells) == (2, 1)
 
 
-def test_an_import_goes_on_in_a_parquet_file_at_the_end_of_a_piece(tmp_path):
-    """The piece that was read is not given again, not even an empty part of it."""
+def test_parquet_resumed_at_a_chunk_boundary_yields_no_empty_chunk(tmp_path):
     pa, pq = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
     pq.write_table(pa.table({"n": list(range(6))}), tmp_path / "a.parquet")
     chunks = row_readers.parquet_chunks(tmp_path / "a.parquet", after_row=4, size=2)

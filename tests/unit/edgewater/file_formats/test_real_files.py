@@ -1,4 +1,4 @@
-"""All sample files beside the checkout, against what each plainly says; skipped where they are absent."""
+"""The sample files next to the checkout, compared with their expected readings. Skipped if the files are absent."""
 
 import json
 import os
@@ -15,7 +15,7 @@ EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the expected times are UTC withou
 
 
 def samples():
-    """Each file with what it says."""
+    """Return each file with its expected result."""
     for expected in (SHARED / "expected.json", SHARED / "tables" / "expected.json"):
         if expected.exists():
             folder = SHARED / "files" if expected.parent == SHARED else expected.parent
@@ -25,14 +25,13 @@ def samples():
 
 
 def micros(text):
-    """Microseconds since 1970."""
+    """Convert a time to microseconds since 1970."""
     return (datetime.fromisoformat(text) - EPOCH).total_seconds() * 1e6
 
 
 @pytest.mark.skipif(not SHARED.exists(), reason=f"no sample files at {SHARED}; name them with EDGEWATER_SHARED")
 @pytest.mark.parametrize(("path", "wanted"), list(samples()))
-def test_a_sample_file_gives_what_it_says(path, wanted):
-    """Its readings, or a question where it is ambiguous."""
+def test_sample_file_gives_expected_readings_or_a_question(path, wanted):
     if path.suffix == ".xlsx":
         pytest.importorskip("python_calamine")
     options = Options(timezone=wanted.get("timezone", ""), device_column=wanted.get("device_column", ""))

@@ -1,4 +1,4 @@
-"""Times of replayed files: what is understood, in which zone, and what is refused."""
+"""Timestamps and time zones in replayed files."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NOON = 1_706_702_400_000_000
 
 
 def time_of(folder: Path, cell: str, **options: str) -> int:
-    """The time of a row in microseconds; ValueError says why it has none."""
+    """Return a row's timestamp in microseconds. Raise ValueError with the reason if it is invalid."""
     file, _ = opened(folder, f't,a\n"{cell}",1\n', **options)
     (part,) = file.parts(10)
     if part.bad:
@@ -40,29 +40,25 @@ def time_of(folder: Path, cell: str, **options: str) -> int:
         ("-1", -1_000_000),
     ],
 )
-def test_times_are_understood(tmp_path: Path, cell: str, us: int) -> None:
-    """ISO 8601 with and without zone, numbers in four units by magnitude."""
+def test_iso_and_numeric_timestamps_are_parsed(tmp_path: Path, cell: str, us: int) -> None:
     assert time_of(tmp_path, cell) == us
 
 
 @pytest.mark.parametrize(
     "cell", ["", "yesterday", "2024-13-01", "2024-01-31T25:00", "nan", "inf", "1_000", "--5", "9" * 70, "x" * 100]
 )
-def test_what_is_no_time_costs_its_row(tmp_path: Path, cell: str) -> None:
-    """It is a dead letter whose reason speaks of the time."""
+def test_invalid_timestamp_rejects_its_row_with_a_reason(tmp_path: Path, cell: str) -> None:
     file, _ = opened(tmp_path, f"t,a\n2024-01-31T12:00:00,1\n{cell},2\n2024-01-31T12:00:00,3\n")
     assert list(reasons(file)) == [3]
     assert "time" in reasons(file)[3]
 
 
 @pytest.mark.parametrize(("unit", "us"), [("s", 1_000_000), ("ms", 1000), ("us", 1), ("ns", 0)])
-def test_a_unit_that_is_given_overrules_the_magnitude(tmp_path: Path, unit: str, us: int) -> None:
-    """With --time-unit 1 is one of that unit."""
+def test_explicit_time_unit_overrides_the_magnitude(tmp_path: Path, unit: str, us: int) -> None:
     assert time_of(tmp_path, "1", time_unit=unit) == us
 
 
-def test_naive_times_are_of_the_zone(tmp_path: Path) -> None:
-    """In Berlin noon is 11:00 UTC in winter and 10:00 in summer; a time with its own zone stays."""
+def test_timezone_option_applies_only_to_naive_timestamps(tmp_path: Path) -> None:
 
     def read(cell: str) -> int:
         return time_of(tmp_path, cell, timezone="Europe/Berlin")
@@ -73,8 +69,7 @@ def test_naive_times_are_of_the_zone(tmp_path: Path) -> None:
     assert read("1706702400") == NOON
 
 
-def test_times_that_a_zone_has_twice_or_not_at_all(tmp_path: Path) -> None:
-    """02:30 is the first of two when clocks go back; when they go forward the zone is the wrong one."""
+def test_repeated_dst_hour_defaults_to_the_first_and_skipped_hour_is_an_error(tmp_path: Path) -> None:
     berlin = {"timezone": "Europe/Berlin"}
     assert time_of(tmp_path, "2024-10-27T02:30:00", **berlin) == time_of(tmp_path, "2024-10-27T00:30:00Z")
     with pytest.raises(StopError, match=r"does not exist in Europe/Berlin(.|\n)*--timezone Etc/GMT-1"):
@@ -82,15 +77,14 @@ def test_times_that_a_zone_has_twice_or_not_at_all(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("name", "hint"), [("Europe/Berlln", "Europe/Berlin"), ("berlin", "Europe/Berlin")])
-def test_an_unknown_zone_names_near_ones(tmp_path: Path, name: str, hint: str) -> None:
-    """A mistyped time zone is an error with what may have been meant; a path is no zone."""
+def test_unknown_zone_suggests_similar_names(tmp_path: Path, name: str, hint: str) -> None:
     with pytest.raises(SettingsError, match=hint):
         time_of(tmp_path, "2024-01-31", timezone=name)
     with pytest.raises(SettingsError, match="no timezone"):
         time_of(tmp_path, "2024-01-31", timezone="../../etc/passwd")
 
 
-def test_a_zone_with_hundreds_of_dots() -> None:
-    """The standard library looks for each part as a module in the one before."""
+def test_zone_name_with_hundreds_of_dots_is_a_settings_error() -> None:
+    """The standard library tries to import each part as a module, and raises RecursionError."""
     with pytest.raises(SettingsError, match="no timezone"):
         zone_of("a." * 500 + "/b")

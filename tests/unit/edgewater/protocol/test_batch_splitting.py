@@ -1,4 +1,4 @@
-"""Batches that are larger than a broker takes: cut in the spool, row by row."""
+"""Splitting batches that exceed a broker's message size limit."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ TYPES = [
 
 
 @pytest.mark.parametrize("column", TYPES, ids=lambda column: column.name)
-def test_each_part_has_its_rows(column: columns.Column) -> None:
-    """Of every type, at every place, nulls too."""
+def test_sliced_column_has_the_same_values_for_every_type_and_range(column: columns.Column) -> None:
     assert {each.type for each in TYPES} == set(columns.TYPES)
     values = values_of(column)
     for start in range(ROWS):
@@ -37,13 +36,13 @@ def test_each_part_has_its_rows(column: columns.Column) -> None:
 
 
 def notes(count: int) -> NewBatch:
-    """Rows with long texts, numbered."""
+    """Return numbered rows with long strings."""
     texts = columns.strings("text", [f"{at:05}" * 20 for at in range(count)])
     return NewBatch("notes", count, wire.encode_columns([columns.timestamps("ts", list(range(count))), texts]))
 
 
 def rows_in(held: Sequence[Held]) -> list[int]:
-    """The numbers of notes in the order of the messages."""
+    """Return the row numbers in the order of the messages."""
     found = []
     for each in held:
         header, coded = wire.decode_header(each.message)
@@ -53,8 +52,7 @@ def rows_in(held: Sequence[Held]) -> list[int]:
     return found
 
 
-def test_what_the_brokers_do_not_take_is_accepted_in_parts(tmp_path: Path) -> None:
-    """Together, in the order of rows; opened again, the file says the same. A row that is too large is refused."""
+def test_spool_accepts_oversized_batch_in_parts_and_rejects_oversized_row(tmp_path: Path) -> None:
     settings = SpoolSettings(compress=False, ledger=True)
     spool = open_spool(tmp_path, settings=settings)
     spool.message_bytes_max = 40_000
@@ -70,8 +68,7 @@ def test_what_the_brokers_do_not_take_is_accepted_in_parts(tmp_path: Path) -> No
     spool.close()
 
 
-def test_a_batch_that_waits_is_cut_in_its_place(tmp_path: Path) -> None:
-    """Its first part stays there, the others come last; what follows it does not change."""
+def test_splitting_a_spooled_batch_keeps_first_part_in_place_and_appends_the_rest(tmp_path: Path) -> None:
     settings = SpoolSettings(compress=False, ledger=True)
     spool = open_spool(tmp_path, settings=settings)
     accepted(spool, notes(1000), batch(7.0))

@@ -1,4 +1,4 @@
-"""The dedup state's rules, one by one."""
+"""The rules of deduplication, one at a time."""
 
 from __future__ import annotations
 
@@ -40,18 +40,17 @@ def marker(kind: Kind, number: int, state: bytes = b"") -> tuple[wire.Header, by
 
 
 class Log:
-    """Feeds a dedup state records at increasing offsets."""
+    """Applies records to a deduplication state at increasing offsets."""
 
     def __init__(self, dedup: PartitionDedup) -> None:
         self.dedup = dedup
 
     def add(self, header: wire.Header | None, at_ms: int = NOW_MS, body: bytes = b"") -> Outcome:
-        """The dedup state's outcome of the next record."""
+        """Apply the next record and return its outcome."""
         return self.dedup.apply(self.dedup.next_offset, at_ms, header, body).outcome
 
 
-def test_a_gap_is_not_accepted_until_it_is_filled() -> None:
-    """The acknowledged seq is the contiguous prefix, never the maximum."""
+def test_batch_after_a_gap_is_accepted_only_once_the_gap_is_filled() -> None:
     log = Log(PartitionDedup(0, HERE))
     assert log.add(batch(2)) is Outcome.GAP
     assert log.dedup.acknowledged(DEVICE, EPOCH) == 0
@@ -60,8 +59,7 @@ def test_a_gap_is_not_accepted_until_it_is_filled() -> None:
     assert log.add(batch(1)) is Outcome.DUPLICATE
 
 
-def test_a_skip_record_covers_only_what_is_new() -> None:
-    """A gap record over seqs that partly arrived newly covers the rest."""
+def test_gap_record_covers_only_unacknowledged_seqs() -> None:
     dedup = PartitionDedup(0, HERE)
     dedup.apply(0, NOW_MS, batch(1))
     header = decode_header(
@@ -71,8 +69,7 @@ def test_a_skip_record_covers_only_what_is_new() -> None:
     assert (verdict.outcome, verdict.seq_first, verdict.seq_last) == (Outcome.ACCEPTED, 2, 4)
 
 
-def test_an_offset_folded_twice_is_a_programming_error() -> None:
-    """Whoever feeds an offset again has lost its place and is told so."""
+def test_applying_an_offset_twice_raises_value_error() -> None:
     log = Log(PartitionDedup(0, HERE))
     log.add(None)
     with pytest.raises(ValueError, match="deduplicated already"):
@@ -80,17 +77,14 @@ def test_an_offset_folded_twice_is_a_programming_error() -> None:
 
 
 def test_a_record_without_header_is_malformed() -> None:
-    """It takes its offset and nothing else."""
     assert Log(PartitionDedup(0, HERE)).add(None) is Outcome.MALFORMED
 
 
-def test_a_partition_that_does_not_own_the_shard_accepts_nothing() -> None:
-    """Records written by a bridge with an old table are void."""
+def test_records_of_an_unowned_shard_are_fenced() -> None:
     assert Log(PartitionDedup(0, ELSEWHERE)).add(batch(1)) is Outcome.FENCED
 
 
-def test_close_is_a_hint_for_thirty_days() -> None:
-    """After a close, acknowledged + 1 is accepted until the timer is over, then expired for ever."""
+def test_closed_epoch_expires_after_thirty_days() -> None:
     log = Log(PartitionDedup(0, HERE))
     log.add(batch(1))
     assert log.add(close(1)) is Outcome.CLOSED
@@ -101,8 +95,8 @@ def test_close_is_a_hint_for_thirty_days() -> None:
     assert log.add(batch(1), NOW_MS + 31 * DAY_MS) is Outcome.EXPIRED
 
 
-def test_an_epoch_that_goes_on_after_a_close_is_not_forgotten() -> None:
-    """A copy of the spool was drained and closed it; the original, which is never restarted, still fills it."""
+def test_batch_after_close_cancels_the_expiry() -> None:
+    """A copy of the spool closed the epoch, while the original is still sending."""
     log = Log(PartitionDedup(0, HERE))
     log.add(batch(1))
     log.add(close(1))
@@ -113,7 +107,7 @@ def test_an_epoch_that_goes_on_after_a_close_is_not_forgotten() -> None:
 
 
 def _copied_and_gone_on() -> tuple[Log, Log]:
-    """Two readers of one log: a copy of the spool closes the epoch at 1, and its original sends 2 a day later."""
+    """Return two readers of a log in which a spool copy closes the epoch at seq 1 and the original then sends seq 2."""
     readers = Log(PartitionDedup(0, HERE)), Log(PartitionDedup(0, HERE))
     for log in readers:
         for header, day in ((batch(1), 0), (close(1), 0), (batch(2), 1)):
@@ -121,9 +115,7 @@ def _copied_and_gone_on() -> tuple[Log, Log]:
     return readers
 
 
-def test_a_log_that_is_read_again_closes_no_epoch_that_had_gone_on() -> None:
-    """A bridge deduplicates the log once, a worker again after it was truncated: a month later both take the next
-    batch."""
+def test_rereading_the_log_does_not_close_an_epoch_that_continued() -> None:
     bridge, worker = _copied_and_gone_on()
     worker.dedup.read_again(HERE)
     for header, day in ((batch(1), 0), (close(1), 0), (batch(2), 1)):
@@ -133,8 +125,7 @@ def test_a_log_that_is_read_again_closes_no_epoch_that_had_gone_on() -> None:
         assert log.add(batch(3), NOW_MS + 31 * DAY_MS) is Outcome.ACCEPTED
 
 
-def test_a_close_that_the_log_has_lost_counts_no_more() -> None:
-    """It was in the part that is gone: the bridges never hear of it."""
+def test_close_lost_with_the_log_is_undone_by_rereading() -> None:
     bridge, worker = _copied_and_gone_on()
     worker.add(close(2), NOW_MS + DAY_MS)
     worker.dedup.read_again(HERE)
@@ -143,8 +134,7 @@ def test_a_close_that_the_log_has_lost_counts_no_more() -> None:
     assert worker.dedup.to_bytes() == bridge.dedup.to_bytes()
 
 
-def test_what_stopped_the_timer_in_a_hole_is_known_behind_it() -> None:
-    """The batch after the close is deleted before the worker came to it."""
+def test_deleted_batch_that_cancelled_the_expiry_still_cancels_it() -> None:
     bridge, _ = _copied_and_gone_on()
     worker = Log(PartitionDedup(0, HERE))
     for header in (batch(1), close(1)):
@@ -154,9 +144,10 @@ def test_what_stopped_the_timer_in_a_hole_is_known_behind_it() -> None:
     assert worker.dedup.to_bytes() == bridge.dedup.to_bytes()
 
 
-def test_behind_a_hole_of_a_log_set_back_an_epoch_stays_open_that_had_gone_further() -> None:
-    """The bridges, which lost 2, have the close of a copy at 1. What comes in the place of 2 is a duplicate for the
-    worker, and would not stop its timer."""
+def test_epoch_ahead_of_a_truncated_log_stays_open_after_deleted_records() -> None:
+    """The bridges lost seq 2 and have a copy's close at seq 1. The resent seq 2 is a duplicate for the worker, so it
+    would not cancel the timer.
+    """
     _, worker = _copied_and_gone_on()
     bridge = Log(PartitionDedup(0, HERE))
     for header in (batch(1), close(1)):
@@ -169,8 +160,8 @@ def test_behind_a_hole_of_a_log_set_back_an_epoch_stays_open_that_had_gone_furth
         assert log.add(batch(3), NOW_MS + 31 * DAY_MS) is Outcome.ACCEPTED
 
 
-def test_many_epochs_of_a_device_are_looked_at_when_one_is_due(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not with each of its records: a device that is switched on every ten minutes has thousands."""
+def test_epochs_are_scanned_only_when_one_is_due(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A device that restarts every ten minutes has thousands of epochs."""
     looks: list[int] = []
     forget = dedup_module._forget
     monkeypatch.setattr(dedup_module, "_forget", lambda device, at_ms: (looks.append(at_ms), forget(device, at_ms)))
@@ -184,8 +175,7 @@ def test_many_epochs_of_a_device_are_looked_at_when_one_is_due(monkeypatch: pyte
     assert [log.dedup.forgotten(DEVICE, epoch) for epoch in epochs] == [True] * 10 + [False] * 30
 
 
-def test_the_state_in_bytes_follows_each_change() -> None:
-    """It is kept by device between two changes; a state restored from it gives the same bytes."""
+def test_cached_encoding_follows_every_change_and_round_trips() -> None:
     log = Log(PartitionDedup(0, HERE))
     seen = set()
     later = new_epoch((NOW_S + 40 * 24 * 3600) * 1_000_000, 7, 0)
@@ -199,8 +189,7 @@ def test_the_state_in_bytes_follows_each_change() -> None:
     assert len(seen) == 6
 
 
-def test_thirty_days_later_a_restored_image_sends_a_forgotten_epoch() -> None:
-    """An older epoch that was never seen is expired too once a later one of the device was forgotten."""
+def test_unknown_epoch_older_than_a_forgotten_one_is_expired() -> None:
     log = Log(PartitionDedup(0, HERE))
     log.add(batch(1))
     log.add(close(1))
@@ -210,8 +199,8 @@ def test_thirty_days_later_a_restored_image_sends_a_forgotten_epoch() -> None:
     assert log.add(batch(1, newer), NOW_MS + 32 * DAY_MS) is Outcome.ACCEPTED
 
 
-def test_an_epoch_from_a_clock_in_the_future_is_forgotten_when_its_time_has_come() -> None:
-    """Before, forgetting it would expire every epoch of the right clock; thirty days behind it those are gone."""
+def test_epoch_from_the_future_is_forgotten_thirty_days_after_its_creation_time() -> None:
+    """Forgetting it earlier would expire every epoch of the corrected clock."""
     log = Log(PartitionDedup(0, HERE))
     future = new_epoch((NOW_S + 365 * 24 * 3600) * 1_000_000, 7, 0)
     log.add(batch(1, future))
@@ -223,8 +212,8 @@ def test_an_epoch_from_a_clock_in_the_future_is_forgotten_when_its_time_has_come
     assert log.dedup.forgotten(DEVICE, future)
 
 
-def test_a_clock_that_is_always_ahead_leaves_as_many_epochs_as_another() -> None:
-    """By more than one opening lasts: 15 hours, and the device is switched on every four."""
+def test_clock_that_is_always_ahead_does_not_accumulate_epochs() -> None:
+    """The clock is 15 hours ahead, and the device restarts every four hours."""
     log, last_s = Log(PartitionDedup(0, HERE)), 0
     for start in range(400):
         at_s = NOW_S + start * 4 * 3600
@@ -235,8 +224,7 @@ def test_a_clock_that_is_always_ahead_leaves_as_many_epochs_as_another() -> None
     assert len(log.dedup.epochs()) <= 31 * 6
 
 
-def test_nothing_is_accepted_after_out_nor_before_in() -> None:
-    """A partition accepts a shard's records only between its IN (or table 1) and its OUT."""
+def test_shard_accepts_records_only_between_in_and_out() -> None:
     old, new = Log(PartitionDedup(0, HERE)), Log(PartitionDedup(1, HERE))
     old.add(batch(1))
     assert new.add(batch(2)) is Outcome.FENCED
@@ -248,8 +236,7 @@ def test_nothing_is_accepted_after_out_nor_before_in() -> None:
     assert new.add(batch(2)) is Outcome.ACCEPTED
 
 
-def test_a_marker_counts_once() -> None:
-    """A retried or late marker is void, so it cannot reset an acknowledgement or void a shard that came back."""
+def test_repeated_or_late_marker_is_fenced() -> None:
     old, new = Log(PartitionDedup(0, HERE)), Log(PartitionDedup(1, HERE))
     old.add(marker(Kind.OUT, 2)[0])
     header, body = marker(Kind.IN, 2, old.dedup.shard_state(SHARD))
@@ -264,14 +251,13 @@ def test_a_marker_counts_once() -> None:
     assert old.add(batch(2)) is Outcome.ACCEPTED
 
 
-def test_an_in_marker_with_an_unreadable_state_is_void() -> None:
-    """The shard stays where it is rather than starting again from nothing."""
+def test_in_marker_with_unreadable_state_is_fenced() -> None:
+    """The shard must not restart from an empty state."""
     new = Log(PartitionDedup(1, HERE))
     assert new.add(marker(Kind.IN, 2)[0], body=b"\xc1") is Outcome.FENCED
 
 
-def test_an_epoch_holds_its_time_and_is_later_than_the_last() -> None:
-    """A device whose clock went back still makes later epochs."""
+def test_new_epoch_embeds_its_time_and_increases_when_the_clock_goes_back() -> None:
     first = new_epoch(NOW_S * 1_000_000, 5, 0)
     assert epoch_created_s(first) == NOW_S
     second = new_epoch((NOW_S - 1_000_000) * 1_000_000, 4, epoch_created_s(first))
@@ -279,8 +265,7 @@ def test_an_epoch_holds_its_time_and_is_later_than_the_last() -> None:
     assert 0 < new_epoch(0, 0, 0) < 1 << 63
 
 
-def test_in_never_sets_a_watermark_back() -> None:
-    """A log that lost records of a partition brings IN again: what was accepted stays accepted."""
+def test_in_marker_never_lowers_an_acknowledged_seq() -> None:
     device, epoch = "dev-1", new_epoch(1_790_000_000_000_000, 1, 0)
     shard = shard_of(device)
     dedup = PartitionDedup(0, [0] * 256)
@@ -296,8 +281,7 @@ def test_in_never_sets_a_watermark_back() -> None:
     assert dedup.acknowledged(device, epoch) == 2
 
 
-def test_reading_again_has_the_shards_of_table_1_and_the_watermarks_of_now() -> None:
-    """After a log was rewound behind a move: the shard is where it began, and nothing is accepted twice."""
+def test_rereading_resets_shard_ownership_but_keeps_acknowledged_seqs() -> None:
     device, epoch = "dev-1", new_epoch(1_790_000_000_000_000, 1, 0)
     shard = shard_of(device)
     dedup = PartitionDedup(0, [0] * 256)

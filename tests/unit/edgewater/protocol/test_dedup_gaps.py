@@ -1,4 +1,7 @@
-"""A worker whose records were deleted before they were written goes on with what the bridges know."""
+"""Deduplication after a hole in the log: records that were deleted before the worker read them.
+
+The worker catches up from the bridges' deduplication state.
+"""
 
 from __future__ import annotations
 
@@ -48,36 +51,32 @@ def _deduplicated(headers: list[Header], dedup: PartitionDedup | None = None) ->
 
 
 def _taken(dedup: PartitionDedup, headers: list[Header]) -> list[tuple[int, int]]:
-    """Epoch and seq of all that the dedup state accepts."""
+    """Return the epoch and seq of everything that the deduplication state accepts."""
     verdicts = [(header.epoch, dedup.apply(dedup.next_offset, 1, header)) for header in headers]
     return [(number, seq) for number, each in verdicts for seq in range(each.seq_first, each.seq_last + 1)]
 
 
-def test_an_epoch_goes_on_behind_a_hole() -> None:
-    """Seqs 2 and 3 are deleted unlanded; 4, which is still there, is the next, and two are told as lost."""
+def test_epoch_resumes_after_a_hole_and_counts_the_lost_seqs() -> None:
     dedup, later = _deduplicated([_batch(1)]), _deduplicated([_batch(seq) for seq in range(1, 6)])
     assert dedup.pass_hole(later, 3, [_batch(4), _batch(5)]) == 2
     assert dedup.acknowledged(DEVICE, epoch()) == 3
     assert dedup.apply(3, 1, _batch(4)).outcome is Outcome.ACCEPTED
 
 
-def test_what_came_too_early_and_again_behind_the_hole_is_not_passed_over() -> None:
-    """A copy of 5 lies before 3 and 4 in the log: all of them land."""
+def test_early_copy_after_a_hole_does_not_skip_earlier_batches() -> None:
     dedup, later = _deduplicated([_batch(1)]), _deduplicated([_batch(seq) for seq in (1, 2, 5, 3, 4, 5)])
     assert dedup.pass_hole(later, 2, [_batch(seq) for seq in (5, 3, 4, 5)]) == 1
     assert dedup.acknowledged(DEVICE, epoch()) == 2
 
 
-def test_a_copy_of_what_is_deleted_does_not_set_its_epoch_back() -> None:
-    """A copy of 1, which is deleted, lies behind 2 to 4: those land, and 1 is told as lost."""
+def test_late_copy_of_a_deleted_batch_does_not_lower_the_acknowledged_seq() -> None:
     dedup, later = _deduplicated([]), _deduplicated([_batch(seq) for seq in (1, 2, 3, 4, 1, 2, 3)])
     assert dedup.pass_hole(later, 1, [_batch(seq) for seq in (2, 3, 4, 1, 2, 3)]) == 1
     assert dedup.acknowledged(DEVICE, epoch()) == 1
 
 
-def test_behind_any_hole_the_worker_ends_with_the_bridges_fold(seed: int) -> None:
-    """However often and in whatever order seqs came: what the bridges took behind the hole, the worker takes too, each
-    seq once (a batch that its device dropped later, maybe as skipped)."""
+def test_worker_reaches_the_bridges_state_after_any_hole(seed: int) -> None:
+    """The worker accepts each seq exactly once, possibly as a gap record if the device later dropped the batch."""
     lot = random.Random(seed)
     for _ in range(200):
         records = [_any(lot) for _ in range(lot.randrange(1, 25))]
@@ -92,23 +91,20 @@ def test_behind_any_hole_the_worker_ends_with_the_bridges_fold(seed: int) -> Non
         assert worker.to_bytes() == later.to_bytes(), (start, records)
 
 
-def test_a_skip_record_leads_on() -> None:
-    """A range that is still there counts as what it covers."""
+def test_gap_record_after_a_hole_counts_for_its_whole_range() -> None:
     skip = message_header(encode_skip(device=DEVICE, epoch=epoch(), seq_first=3, seq_last=6, reason=Reason.DROPPED))
     dedup, later = _deduplicated([]), _deduplicated([_batch(1), _batch(2), skip, _batch(7)])
     assert dedup.pass_hole(later, 2, [skip, _batch(7)]) == 2
     assert dedup.acknowledged(DEVICE, epoch()) == 2
 
 
-def test_an_epoch_that_began_in_the_hole_is_known() -> None:
-    """All of it is deleted: what comes next is accepted."""
+def test_epoch_that_started_in_the_hole_continues() -> None:
     dedup, later = _deduplicated([_batch(1)]), _deduplicated([_batch(1), _batch(1, 7), _batch(2, 7)])
     assert dedup.pass_hole(later, 3, []) == 2
     assert dedup.apply(9, 1, _batch(3, 7)).outcome is Outcome.ACCEPTED
 
 
-def test_a_shard_given_up_in_the_hole_is_not_owned() -> None:
-    """OUT is deleted: the bridges' dedup state says so. One that is still there is deduplicated when it comes."""
+def test_shard_moved_out_in_the_hole_is_not_owned() -> None:
     out = message_header(encode_marker(Kind.OUT, shard=SHARD, table_number=2))
     later = _deduplicated([_batch(1), out])
     dedup = _deduplicated([_batch(1)])
@@ -120,8 +116,7 @@ def test_a_shard_given_up_in_the_hole_is_not_owned() -> None:
     assert dedup.apply(5, 1, out).outcome is Outcome.MOVED
 
 
-def test_an_out_that_was_repeated_is_void_behind_the_hole_too() -> None:
-    """The OUT that counted is deleted; its repetition is there, with a batch before it that is void."""
+def test_repeated_out_marker_after_a_hole_does_not_extend_ownership() -> None:
     out = message_header(encode_marker(Kind.OUT, shard=SHARD, table_number=2))
     later = _deduplicated([_batch(1), out, _batch(2), out])
     dedup = _deduplicated([_batch(1)])
@@ -129,8 +124,7 @@ def test_an_out_that_was_repeated_is_void_behind_the_hole_too() -> None:
     assert dedup.apply(2, 1, _batch(2)).outcome is Outcome.FENCED
 
 
-def test_a_shard_that_comes_behind_the_hole_is_not_owned_before() -> None:
-    """OUT is deleted, IN of a later table is still there: a batch between them is void."""
+def test_shard_is_not_owned_before_its_in_marker_after_a_hole() -> None:
     out = message_header(encode_marker(Kind.OUT, shard=SHARD, table_number=2))
     back = message_header(
         encode_marker(Kind.IN, shard=SHARD, table_number=3, out_partition=1, out_offset=0, state=b"\x90")
@@ -142,9 +136,10 @@ def test_a_shard_that_comes_behind_the_hole_is_not_owned_before() -> None:
     assert dedup.apply(3, 1, back, b"\x90").outcome is Outcome.MOVED
 
 
-def test_an_epoch_that_the_bridges_forgot_behind_the_hole_lands() -> None:
-    """The worker was away for more than a month: the epoch was closed and forgotten by records that it has still to
-    read. Behind those it is forgotten here too, and an old copy's batch is expired."""
+def test_epoch_that_the_bridges_forgot_after_the_hole_is_still_written() -> None:
+    """The worker was down for over a month. It must accept the epoch's remaining records, and then forget the epoch
+    too.
+    """
     day_ms = 86_400_000
     close = message_header(encode_close(device=DEVICE, epoch=epoch(), seq_last=3))
     new = message_header(readings_message(DEVICE, 1, epoch_id=new_epoch(NOW_US + 40 * day_ms * 1000, 1, 0)))
@@ -163,9 +158,8 @@ def test_an_epoch_that_the_bridges_forgot_behind_the_hole_lands() -> None:
         assert taken(worker, start) == wanted[start:], start
 
 
-def test_what_was_forgotten_is_not_taken_again_from_a_log_that_was_set_back() -> None:
-    """All of the epoch had been written, it was closed, and a month later forgotten. The log loses its end and is read
-    again: neither a checkpoint of before nor a shard that comes with an older state brings the epoch back."""
+def test_forgotten_epoch_stays_expired_after_the_log_is_truncated() -> None:
+    """Neither an older checkpoint nor an IN marker with an older state may bring the epoch back."""
     later_ms = NOW_US // 1000 + 40 * 86_400_000
     close = message_header(encode_close(device=DEVICE, epoch=epoch(), seq_last=2))
     new = message_header(readings_message(DEVICE, 1, epoch_id=new_epoch(later_ms * 1000, 1, 0)))
@@ -192,8 +186,8 @@ def test_what_was_forgotten_is_not_taken_again_from_a_log_that_was_set_back() ->
     assert worker.apply(5, later_ms, _batch(2)).outcome is Outcome.EXPIRED
 
 
-def test_an_open_epoch_as_old_as_a_forgotten_one_moves_along() -> None:
-    """A worker at an IN marker takes over what the lake has of the shard first, and the marker's state then."""
+def test_open_epoch_as_old_as_a_forgotten_one_survives_a_shard_move() -> None:
+    """At an IN marker, a worker first merges the shard's state from the lake and then the marker's state."""
     later_ms = NOW_US // 1000 + 40 * 86_400_000
     other = epoch(1)
     old = PartitionDedup(0, ALL_MINE)

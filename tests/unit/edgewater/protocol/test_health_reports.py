@@ -1,4 +1,4 @@
-"""Reports: what a device says of itself, decoded or refused."""
+"""Encoding and decoding of device health reports."""
 
 from __future__ import annotations
 
@@ -11,17 +11,15 @@ from edgewater.protocol.streams import DEAD_LETTER_COLUMNS, READINGS_COLUMNS
 
 
 def report(problem: str = "") -> health_reports.Report:
-    """A report like any."""
+    """Return a typical report."""
     return health_reports.make_report(time_us=5, backlog_batches=2, backlog_bytes=900, rows_dropped=0, problem=problem)
 
 
-def test_a_report_comes_back() -> None:
-    """What was encoded is decoded."""
+def test_report_round_trips() -> None:
     assert health_reports.decode_report(health_reports.encode_report(report("disk full"))) == report("disk full")
 
 
-def test_a_long_problem_is_cut() -> None:
-    """A problem of any length fits."""
+def test_long_problem_is_truncated() -> None:
     made = report("x" * 10_000)
     assert (
         health_reports.decode_report(health_reports.encode_report(made)).problem
@@ -39,18 +37,15 @@ def test_a_long_problem_is_cut() -> None:
         bytes(5000),
     ],
 )
-def test_what_is_no_report_is_refused(data: bytes) -> None:
-    """Other bytes, other versions and negative numbers are DecodeErrors."""
+def test_invalid_report_raises_decode_error(data: bytes) -> None:
     with pytest.raises(DecodeError):
         health_reports.decode_report(data)
 
 
-def test_a_report_has_a_topic_of_its_own() -> None:
-    """The report's topic names shard and device, and bridges subscribe to it."""
+def test_report_topic_is_parsed_and_covered_by_bridge_filters() -> None:
     assert topics.device_of(topics.report_topic("pi4")) == ("report", "pi4")
     assert "edgewater/report/+/+" in topics.shard_filters()
 
 
-def test_the_known_streams_have_a_time() -> None:
-    """Both streams that everybody knows begin with ts."""
+def test_built_in_streams_start_with_ts() -> None:
     assert next(iter(READINGS_COLUMNS)) == next(iter(DEAD_LETTER_COLUMNS)) == "ts"

@@ -1,4 +1,4 @@
-"""URLs of MQTT brokers."""
+"""Parsing and formatting MQTT broker URLs."""
 
 import pytest
 from hypothesis import given
@@ -22,27 +22,25 @@ class TestMqttUrl:
             ("mqtt://me:a@[b@h", MqttAddress("h", 1883, False, "me", "a@[b")),
         ],
     )
-    def test_scheme_host_port_user_and_password_are_read(self, url: str, address: MqttAddress) -> None:
-        """The port has a default for each scheme; user and password are percent-encoded."""
+    def test_scheme_host_port_and_credentials_are_parsed(self, url: str, address: MqttAddress) -> None:
         assert parse_mqtt_url(url) == address
 
     @pytest.mark.parametrize("url", ["", "h:1883", "http://h", "mqtt://", "mqtt://h:0", "mqtt://h:x", "mqtt://h/topic"])
-    def test_what_is_no_url_of_a_broker_is_refused(self, url: str) -> None:
-        """The message quotes it, and says what one looks like."""
+    def test_invalid_url_is_rejected_with_the_expected_form(self, url: str) -> None:
         with pytest.raises(SettingsError, match="is not mqtt://host:port or mqtts://host:port"):
             parse_mqtt_url(url)
 
     @pytest.mark.parametrize("password", ["12#secret", "12?secret", "12/secret", "se://cret#", "secret#@"])
-    def test_a_password_that_would_name_another_host_is_refused_with_how_to_write_it(self, password: str) -> None:
-        """Else its beginning becomes the port, and the user the host. The message shows no part of it."""
+    def test_unencoded_delimiter_in_password_is_rejected_without_leaking_it(self, password: str) -> None:
+        """Otherwise the user name would be parsed as the host, and the start of the password as the port."""
         with pytest.raises(SettingsError, match=r"%23 for #, %2F for / and %3F for \?") as raised:
             parse_mqtt_url(f"mqtt://plant:{password}@h")
         assert "'mqtt://***@h'" in str(raised.value)
         assert "plant" not in str(raised.value)
         assert "cret" not in str(raised.value)
 
-    def test_a_comma_in_a_password_is_refused_with_how_to_write_it(self) -> None:
-        """It separates brokers, so that the password is cut in two."""
+    def test_comma_in_password_is_rejected_with_its_encoding(self) -> None:
+        """A comma separates brokers, so it would split the password."""
         with pytest.raises(SettingsError, match="a comma within a user or password is written %2C") as raised:
             parse_mqtt_endpoints("mqtt://me:secret,secret@h", "mqtt")
         assert "secret" not in str(raised.value)
@@ -58,12 +56,10 @@ class TestMqttUrl:
             st.none() | _WORDS,
         )
     )
-    def test_what_is_written_is_read_as_it_was(self, address: MqttAddress) -> None:
-        """Whatever user and password have in them."""
+    def test_url_round_trips_with_any_credentials(self, address: MqttAddress) -> None:
         assert parse_mqtt_url(address.url) == address
 
-    def test_for_people_there_is_no_password(self) -> None:
-        """Neither in its text nor in a traceback."""
+    def test_str_and_repr_omit_the_password(self) -> None:
         address = MqttAddress("::1", 1, False, "me", "secret")
         assert str(address) == "mqtt://[::1]:1"
         assert "secret" not in repr(address)

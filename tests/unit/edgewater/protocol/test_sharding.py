@@ -1,4 +1,4 @@
-"""Shards, the ring and the numbered tables."""
+"""Shards, the hash ring and shard tables."""
 
 from __future__ import annotations
 
@@ -11,13 +11,11 @@ from edgewater.protocol.shard_tables import Table, decode_table, encode_table, f
 from edgewater.protocol.sharding import Ring, shard_of, shard_table
 
 
-def test_the_hash_of_a_device_never_changes() -> None:
-    """Golden values: another process, Python or machine computes the same shard."""
+def test_shard_of_a_device_is_stable() -> None:
     assert [shard_of(name) for name in ("dev-1", "pi4", "a")] == [239, 232, 47]
 
 
-def test_adding_one_of_n_moves_about_one_nth_and_only_to_the_new_one() -> None:
-    """From 4 to 5 members about a fifth of the shards move, each of them to the fifth."""
+def test_adding_a_member_moves_its_share_of_shards_only_to_it() -> None:
     before = shard_table({f"b{n}": 1.0 for n in range(4)})
     after = shard_table({f"b{n}": 1.0 for n in range(5)})
     moved = [shard for shard in range(limits.SHARDS) if before[shard] != after[shard]]
@@ -25,23 +23,20 @@ def test_adding_one_of_n_moves_about_one_nth_and_only_to_the_new_one() -> None:
     assert {after[shard] for shard in moved} == {"b4"}
 
 
-def test_weights_give_shares() -> None:
-    """A member of weight 3 beside one of weight 1 owns about three quarters of many keys; weight 0 owns none."""
+def test_ring_distributes_keys_by_weight() -> None:
     ring = Ring({"big": 3.0, "small": 1.0, "none": 0.0})
     owners = [ring.owner(str(key)) for key in range(20_000)]
     assert 0.65 < owners.count("big") / len(owners) < 0.85
     assert "none" not in owners
 
 
-def test_a_ring_of_nothing_is_refused() -> None:
-    """No members, only zero weights, or a negative weight: an error that says so."""
+def test_empty_ring_and_invalid_weights_are_rejected() -> None:
     for members in ({}, {"a": 0.0}, {"a": -1.0}):
         with pytest.raises(RejectError):
             Ring(members)
 
 
-def test_tables_count_in_order_whoever_writes_them() -> None:
-    """Of two first tables the earlier counts; a table out of order, or garbage, is passed over."""
+def test_only_the_first_table_with_the_next_number_counts() -> None:
     one, other = first_table(4), first_table(8)
     second = Table(1, 2, other.partitions)
     records = [b"garbage", encode_table(second), encode_table(one), encode_table(other), encode_table(second)]
@@ -50,14 +45,13 @@ def test_tables_count_in_order_whoever_writes_them() -> None:
     assert newest_table([]) is None
 
 
-def test_a_wrong_table_is_refused() -> None:
-    """Too few shards or a version 0 is not a table."""
+def test_invalid_table_raises_decode_error() -> None:
     for wrong in (Table(1, 1, (0,) * 3), Table(0, 1, (0,) * limits.SHARDS)):
         with pytest.raises(DecodeError):
             decode_table(msgspec.msgpack.encode(wrong))
 
 
-def test_a_newer_table_is_not_passed_over() -> None:
-    """Whatever else it holds: who went on with the table before would send rows where nobody takes them."""
+def test_table_of_a_newer_version_stops_the_reader() -> None:
+    """A reader that continued with the previous table would send rows to a partition that no longer accepts them."""
     with pytest.raises(StopError, match=r"version 2.*upgrade this part"):
         newest_table([encode_table(first_table(4)), msgspec.msgpack.encode([2, {"shards": 512}])])

@@ -1,4 +1,4 @@
-"""Topics, names, the two messages of the acknowledgement protocol, and golden bytes of the wire format."""
+"""Topics, names, acknowledgement messages, and the wire format with its golden bytes."""
 
 from __future__ import annotations
 
@@ -33,13 +33,11 @@ MARKER = partial(wire.encode_marker, wire.Kind.OUT, shard=7, table_number=7)
         ("a" * 300, "a" * 128),
     ],
 )  # fmt: skip
-def test_any_host_has_a_device_name(host: str, name: str) -> None:
-    """What is allowed stays, so that two hosts rarely become one device."""
+def test_any_hostname_converts_to_a_valid_device_name(host: str, name: str) -> None:
     assert check_device(device_name(host)) == name
 
 
-def test_a_topic_carries_the_hash_of_its_device() -> None:
-    """A device's own topics are read back; another shard's number in them is refused."""
+def test_topic_round_trips_and_wrong_shard_is_rejected() -> None:
     assert topics.device_of(topics.batch_topic("pi-4")) == ("batch", "pi-4")
     assert topics.device_of(topics.hello_topic("pi-4")) == ("hello", "pi-4")
     wrong = (shard_of("pi-4") + 1) % 256
@@ -48,14 +46,12 @@ def test_a_topic_carries_the_hash_of_its_device() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "a b", "a/b", "x" * 129, "ü", "a\n", "..", "#", "+"])
-def test_a_name_that_would_break_a_topic_or_path_is_refused(name: str) -> None:
-    """Wildcards, separators, control characters, dots alone and overlong names."""
+def test_name_that_would_break_a_topic_or_path_is_rejected(name: str) -> None:
     with pytest.raises(RejectError):
         check_device(name)
 
 
-def test_a_stream_name_may_be_a_table() -> None:
-    """Letters, digits and underscores, no digit first."""
+def test_stream_name_must_be_an_identifier() -> None:
     assert check_stream("readings_1m") == "readings_1m"
     for wrong in ("1m", "a-b", "", "x" * 65):
         with pytest.raises(RejectError):
@@ -63,8 +59,8 @@ def test_a_stream_name_may_be_a_table() -> None:
 
 
 @pytest.mark.parametrize("kilobyte", [b"\x91" * 1100 + b"\xc0", b"\x81\xa1a" * 1100 + b"\xc0"])
-def test_a_nested_message_is_refused(kilobyte: bytes) -> None:
-    """Arrays or maps in each other, where a newer version may have more fields: it used to end whoever decoded it."""
+def test_deeply_nested_message_raises_decode_error(kilobyte: bytes) -> None:
+    """The decoder skips unknown trailing fields recursively, so this once crashed it with RecursionError."""
     hello = b"\x94\x01\xc4\x08" + bytes(8) + b"\x90"
     for decode, start in (
         (acknowledgements.decode_hello, hello),
@@ -79,8 +75,7 @@ def test_a_nested_message_is_refused(kilobyte: bytes) -> None:
             decode(start + kilobyte)
 
 
-def test_hello_and_watermarks_go_through() -> None:
-    """What one side encodes the other decodes."""
+def test_hello_and_acknowledgement_round_trip() -> None:
     hello = acknowledgements.make_hello(b"12345678", (acknowledgements.HeldEpoch(EPOCH, 5, True),))
     assert acknowledgements.decode_hello(acknowledgements.encode(hello)) == hello
     answer = acknowledgements.make_acknowledgement(b"12345678", ((EPOCH, 4),), 1_790_000_000_000_000)
@@ -90,7 +85,7 @@ def test_hello_and_watermarks_go_through() -> None:
 
 
 def golden_messages() -> dict[str, bytes]:
-    """One message of each kind, made from fixed values."""
+    """Return one message of each kind, built from fixed values."""
     body = wire.encode_columns(
         [
             columns.timestamps("ts", array("q", [1_790_000_000_000_000, 1_790_000_000_200_000])),
@@ -129,8 +124,7 @@ def golden_messages() -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("name", ["batch", "skip", "lost", "close", "out", "in"])
-def test_the_wire_format_has_the_bytes_it_was_released_with(name: str) -> None:
-    """Version 1 is what the golden file says, to the byte, and reads back."""
+def test_wire_format_matches_the_golden_files(name: str) -> None:
     message = golden_messages()[name]
     assert message.hex() == (GOLDEN / f"v1-{name}.hex").read_text().strip()
     header, body = wire.decode_header(message)
@@ -142,8 +136,8 @@ def test_the_wire_format_has_the_bytes_it_was_released_with(name: str) -> None:
         assert [item.rows for item in wire.decode_skipped(header, body)] == [1000, 1]
 
 
-def test_a_long_list_of_skipped_seqs_is_small_and_reads_back() -> None:
-    """A device keeps these lists while it is offline: small, so that rows dropped long ago keep their stream."""
+def test_long_gap_record_is_small_and_round_trips() -> None:
+    """An offline device stores these records, so they must be small."""
     listed = [wire.Skipped(seq, ("readings", "alarms")[seq % 9 == 0], 20) for seq in range(1, 513)]
     message = wire.encode_skip(
         device="pi4", epoch=EPOCH, seq_first=1, seq_last=512, reason=wire.Reason.DROPPED, skipped=listed
@@ -152,8 +146,7 @@ def test_a_long_list_of_skipped_seqs_is_small_and_reads_back() -> None:
     assert wire.decode_skipped(*wire.decode_header(message)) == listed
 
 
-def test_a_value_that_fits_no_column_is_an_error_with_the_column() -> None:
-    """Integers beyond 64 bits, lone surrogates, unequal lengths, too many rows, doubled names."""
+def test_invalid_column_values_are_rejected() -> None:
     with pytest.raises(LimitError, match="column n value of 9223372036854775808"):
         columns.integers("n", [1 << 63])
     with pytest.raises(RejectError, match="surrogate"):
@@ -168,8 +161,7 @@ def test_a_value_that_fits_no_column_is_an_error_with_the_column() -> None:
         wire.encode_columns([columns.integers("a", [1]), columns.integers("a", [1])])
 
 
-def test_a_body_that_inflates_beyond_its_header_is_refused() -> None:
-    """A zip bomb costs no more memory than the header declared."""
+def test_body_that_inflates_beyond_its_declared_size_is_rejected() -> None:
     body = bytes(3 * 1024 * 1024)
     message = wire.encode_batch(body, device="d", epoch=EPOCH, seq=1, rows=1, stream="s")
     header, sent = wire.decode_header(message)
@@ -179,8 +171,7 @@ def test_a_body_that_inflates_beyond_its_header_is_refused() -> None:
         wire.decode_columns(lying, sent)
 
 
-def test_a_body_that_was_cut_and_one_that_was_damaged_are_told_apart() -> None:
-    """By its size and by its checksum."""
+def test_truncated_and_corrupted_bodies_give_different_errors() -> None:
     header, body = wire.decode_header(
         wire.encode_batch(b"\x91\x01", device="d", epoch=EPOCH, seq=1, rows=1, stream="s")
     )
@@ -190,8 +181,8 @@ def test_a_body_that_was_cut_and_one_that_was_damaged_are_told_apart() -> None:
         wire.batch_body(header, memoryview(b"\x91\x02"))
 
 
-def test_names_of_a_received_message_are_checked() -> None:
-    """Whoever may publish writes the header; each name in it goes into tables and onto terminals."""
+def test_invalid_names_in_a_received_header_are_rejected() -> None:
+    """Any publisher can write a header, and its names reach tables and terminals."""
     made = wire.encode_batch(b"x", device="pump", epoch=1 << 40, seq=1, rows=1, stream="rows", function="tank")
     for name in (b"pump", b"rows", b"tank"):
         size = wire.message_header(made).header_bytes
@@ -211,10 +202,9 @@ def test_names_of_a_received_message_are_checked() -> None:
     ],
     ids=["epoch", "seq", "first seq", "shard", "table"],
 )
-def test_each_number_is_taken_at_its_limit_and_refused_beyond(
+def test_header_numbers_are_accepted_at_their_limits_and_rejected_beyond(
     encode: Callable[..., bytes], field: str, taken: tuple[int, ...], refused: tuple[int, ...]
 ) -> None:
-    """Also when everything else is as it should be."""
     for number in taken:
         wire.message_header(encode(**{field: number}))
     for number in refused:
@@ -222,8 +212,7 @@ def test_each_number_is_taken_at_its_limit_and_refused_beyond(
             wire.message_header(encode(**{field: number}))
 
 
-def test_a_body_is_taken_at_its_limit_and_refused_beyond() -> None:
-    """Before it is compressed."""
+def test_uncompressed_body_is_accepted_at_its_limit_and_rejected_beyond() -> None:
     encode = partial(
         wire.encode_batch, device="d", epoch=EPOCH_MAX, seq=1, rows=1, stream="readings", compress=True
     )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Settings from default, file, environment and command line, and the errors that help."""
+"""Loading settings from defaults, file, environment and command line, and the resulting error messages."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from edgewater.settings.loading import add_options, flags_from, load, sample, se
 
 @dataclass(frozen=True, kw_only=True)
 class Example:
-    """Settings of nothing."""
+    """Example settings."""
 
     url: str = setting("mqtt://x", help="where to connect")
     in_flight_max: int = setting(10, help="appends under way", minimum=1, maximum=100)
@@ -35,15 +35,14 @@ class Renamed:
 
 
 def options(*words: str) -> dict[str, object]:
-    """`words` as the command line's options."""
+    """Parse `words` as command-line options."""
     parser = argparse.ArgumentParser()
     add_options(parser, Renamed)
     return flags_from(parser.parse_args(words), Renamed)
 
 
 @pytest.mark.parametrize("name", ["mqtt", "mqtt_url", "broker"])
-def test_a_renamed_setting_is_read_by_its_former_names(tmp_path: Path, name: str) -> None:
-    """In file, environment and options; the later source wins, whichever name each of them has."""
+def test_renamed_setting_is_accepted_under_former_names_in_every_source(tmp_path: Path, name: str) -> None:
     file = tmp_path / "e.toml"
     file.write_text(f"[example]\n{name} = 'file'\n")
     variable = {f"EDGEWATER_EXAMPLE__{name.upper()}": "environment"}
@@ -55,8 +54,7 @@ def test_a_renamed_setting_is_read_by_its_former_names(tmp_path: Path, name: str
     assert load(Renamed, "example", environment={}, flags=options(option, "same", "--mqtt", "same")).mqtt == "same"
 
 
-def test_two_names_with_two_values_are_refused(tmp_path: Path) -> None:
-    """With both names, and the one to keep; in each source."""
+def test_conflicting_values_under_two_names_are_rejected(tmp_path: Path) -> None:
     file = tmp_path / "e.toml"
     file.write_text("[example]\nmqtt_url = 'a'\nmqtt = 'b'\n")
     keep = "are one setting with two values; give it once, as mqtt$"
@@ -69,8 +67,7 @@ def test_two_names_with_two_values_are_refused(tmp_path: Path) -> None:
         load(Renamed, "example", environment={}, flags=options("--mqtt", "a", "--mqtt-url", "b"))
 
 
-def test_former_names_are_shown_nowhere(capsys: pytest.CaptureFixture[str]) -> None:
-    """Neither in help nor in the sample file, nor as the nearest name."""
+def test_former_names_are_hidden_from_help_sample_and_hints(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         options("--help")
     assert "mqtt-url" not in capsys.readouterr().out + sample(Renamed, "example")
@@ -78,8 +75,7 @@ def test_former_names_are_shown_nowhere(capsys: pytest.CaptureFixture[str]) -> N
         load(Renamed, "example", environment={"EDGEWATER_EXAMPLE__MQTT_URLS": "x"})
 
 
-def test_the_later_source_wins(tmp_path: Path) -> None:
-    """default < file < environment < command line."""
+def test_later_source_overrides_earlier_source(tmp_path: Path) -> None:
     file = tmp_path / "edgewater.toml"
     file.write_text("[example]\nurl = 'file'\nin_flight_max = 20\nstrict = true\n[log]\nz = 1\n")
     environment = {"EDGEWATER_EXAMPLE__IN_FLIGHT_MAX": "30", "EDGEWATER_EXAMPLE__URL": "environment"}
@@ -111,14 +107,12 @@ def test_the_later_source_wins(tmp_path: Path) -> None:
         ({"folder": "a\0b"}, "zero byte"),
     ],
 )
-def test_a_wrong_value_names_option_value_and_what_is_allowed(flags: dict[str, object], message: str) -> None:
-    """Each message says where, what, and what to use instead."""
+def test_invalid_value_error_names_option_value_and_allowed_values(flags: dict[str, object], message: str) -> None:
     with pytest.raises(SettingsError, match=message):
         load(Example, "example", environment={}, flags=flags)
 
 
-def test_a_mistyped_name_gets_the_nearest_one(tmp_path: Path) -> None:
-    """In the file with its section, in the environment with its variable."""
+def test_mistyped_setting_suggests_the_closest_name(tmp_path: Path) -> None:
     file = tmp_path / "e.toml"
     file.write_text("[example]\nin_flight_mx = 3\n")
     with pytest.raises(SettingsError, match=r"e\.toml:2 \[example\]: .*in_flight_mx.*did you mean in_flight_max"):
@@ -128,8 +122,7 @@ def test_a_mistyped_name_gets_the_nearest_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"not toml at all [", b"\xff\xff\x00", b"example = 3"])
-def test_a_file_that_is_no_settings_file_is_named(tmp_path: Path, content: bytes) -> None:
-    """Broken TOML, another encoding, a value where a table belongs."""
+def test_invalid_or_missing_file_is_named_in_the_error(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "e.toml"
     file.write_bytes(content)
     with pytest.raises(SettingsError, match=r"e\.toml"):
@@ -138,8 +131,7 @@ def test_a_file_that_is_no_settings_file_is_named(tmp_path: Path, content: bytes
         load(Example, "example", file=tmp_path / "none.toml", environment={})
 
 
-def test_options_and_the_sample_file_come_from_the_declaration(tmp_path: Path) -> None:
-    """Every declared setting is an option, and the sample file loads back as the defaults."""
+def test_options_and_sample_file_follow_the_declaration(tmp_path: Path) -> None:
     parser = argparse.ArgumentParser()
     add_options(parser, Example)
     arguments = parser.parse_args(["--in-flight-max", "7"])
@@ -163,15 +155,14 @@ def test_options_and_the_sample_file_come_from_the_declaration(tmp_path: Path) -
         ("stall_s", "1.5h", 5400.0),
     ],
 )
-def test_a_number_may_carry_a_unit_that_its_name_counts(name: str, text: str, value: float) -> None:
-    """Bytes and times are read with the units people write; without one the number is in the setting's own unit."""
+def test_sizes_and_durations_accept_units(name: str, text: str, value: float) -> None:
     found = getattr(load(Example, "example", environment={}, flags={name: text}), name)
     assert found == value
     assert type(found) is type(value)
 
 
 def error_of(tmp_path: Path, content: str) -> str:
-    """What loading a file with this content says, without the folder."""
+    """Return the error from loading a file with this content, without the folder's path."""
     file = tmp_path / "edgewater.toml"
     file.write_text(content)
     with pytest.raises(SettingsError) as caught:
@@ -208,13 +199,11 @@ ONCE = "a name may stand once in a section, and a section once in a file"
         ("\n\nexample = 3", "edgewater.toml:3: example is 3; write a table [example]"),
     ],
 )  # fmt: skip
-def test_an_error_in_the_file_has_its_line(tmp_path: Path, content: str, message: str) -> None:
-    """Wrong names, types, bounds and TOML, each with file and line, the value, and what to write."""
+def test_error_in_file_gives_line_value_and_advice(tmp_path: Path, content: str, message: str) -> None:
     assert error_of(tmp_path, content) == message
 
 
-def test_what_cannot_be_read_as_a_settings_file(tmp_path: Path) -> None:
-    """A directory, a file without rights or of another encoding, one nested too deeply: each is named."""
+def test_unreadable_settings_file_is_explained(tmp_path: Path) -> None:
     with pytest.raises(SettingsError, match="is a directory; give the file in it"):
         load(Example, "example", file=tmp_path, environment={})
     file = tmp_path / "e.toml"
@@ -237,22 +226,19 @@ def test_what_cannot_be_read_as_a_settings_file(tmp_path: Path) -> None:
         ("EDGEWATER_EXAMPLE_URL", "sets nothing; did you mean EDGEWATER_EXAMPLE__URL?"),
     ],
 )
-def test_a_mistyped_variable(variable: str, message: str) -> None:
-    """The name, what is wrong with it, and the nearest right one."""
+def test_mistyped_environment_variable_is_rejected_with_a_hint(variable: str, message: str) -> None:
     with pytest.raises(SettingsError) as caught:
         load(Example, "example", environment={variable: "x"})
     assert variable in str(caught.value)
     assert message in str(caught.value)
 
 
-def test_other_variables_are_left_alone() -> None:
-    """Those of other sections, and Edgewater's own that are no settings."""
+def test_unrelated_environment_variables_are_ignored() -> None:
     environment = {"EDGEWATER_LOG__PORT": "x", "EDGEWATER_CRASH_POINT": "a", "EDGEWATER_CACHE_DIR": "c", "PATH": "p"}
     assert load(Example, "example", environment=environment) == Example()
 
 
-def test_a_mistyped_first_url_shows_no_password() -> None:
-    """Its :// is missing, the next one has it."""
+def test_redaction_hides_password_of_first_url_without_slashes() -> None:
     assert redacted("mqtts:me:secret@host,mqtt://b") == "***@host,mqtt://b"
 
 
@@ -271,8 +257,7 @@ def test_a_mistyped_first_url_shows_no_password() -> None:
         ("mqtt://me:1secret", "mqtt://me:***"),
     ],
 )
-def test_no_password_is_shown(url: str, shown: str, tmp_path: Path) -> None:
-    """URLs lose user and password before a person or a log sees them, also where they stand in the wrong place."""
+def test_passwords_in_urls_never_appear_in_errors(url: str, shown: str, tmp_path: Path) -> None:
     assert redacted(url) == shown
     for flags in ({"in_flight_max": url}, {"strict": url}, {"policy": url}):
         with pytest.raises(SettingsError) as caught:

@@ -1,4 +1,4 @@
-"""Crash points: a process kills itself at the n-th pass, and nowhere else."""
+"""Crash points, at which a process kills itself."""
 
 from __future__ import annotations
 
@@ -27,21 +27,19 @@ def _run(point: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_the_process_dies_at_the_named_pass() -> None:
-    """SIGKILL at the second pass of the named point; a point without a number means the first."""
+def test_process_is_killed_at_the_nth_pass_of_the_named_point() -> None:
     second, first = _run("here:2"), _run("here")
     assert (second.returncode, second.stdout) == (-signal.SIGKILL, "1\n2\n")
     assert (first.returncode, first.stdout) == (-signal.SIGKILL, "1\n")
 
 
-def test_without_a_point_or_with_another_nothing_happens() -> None:
-    """The run ends by itself."""
+def test_process_survives_if_no_point_or_another_point_is_armed() -> None:
     assert _run("").returncode == 0
     assert _run("elsewhere:1").returncode == 0
 
 
-def test_a_malformed_point_says_how_to_write_it() -> None:
-    """A typing error in a test must not pass for `no crash`."""
+def test_malformed_crash_point_is_an_error() -> None:
+    """Otherwise a typo in a test would silently disable its crash."""
     found = _run("here:x")
     assert found.returncode == 1
     assert "write name or name:n" in found.stderr
@@ -62,8 +60,7 @@ for number in range(1, 9):
 """
 
 
-def test_a_process_is_armed_while_it_runs(tmp_path: Path) -> None:
-    """A file says the point; passes count from when it says so."""
+def test_crash_point_can_be_armed_by_file_while_running(tmp_path: Path) -> None:
     file = tmp_path / "point"
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "EDGEWATER_CRASH_POINT": f"@{file}"}
     found = subprocess.run(

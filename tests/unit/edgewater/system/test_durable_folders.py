@@ -1,4 +1,4 @@
-"""Folders whose names survive a loss of power."""
+"""Creating folders that survive a power loss."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from edgewater.system import durable_folders
 from edgewater.system.durable_folders import make_folder
 
 
-def test_each_new_name_is_synced_from_the_top_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A folder is made when the one above it is durable; one that is there has its name synced again."""
+def test_make_folder_syncs_parents_from_the_top_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[Path] = []
 
     def sync(folder: Path) -> None:
@@ -26,15 +25,13 @@ def test_each_new_name_is_synced_from_the_top_down(tmp_path: Path, monkeypatch: 
     assert (tmp_path / "a" / "b").is_dir()
 
 
-def test_a_file_in_its_place_is_an_error(tmp_path: Path) -> None:
-    """As mkdir says."""
+def test_make_folder_fails_if_the_path_is_a_file(tmp_path: Path) -> None:
     (tmp_path / "a").write_bytes(b"")
     with pytest.raises(OSError, match="a"):
         make_folder(tmp_path / "a" / "b")
 
 
-def test_a_folder_above_that_may_not_be_listed_is_no_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Somebody else made what is there already; what was made just now must be synced."""
+def test_unreadable_parent_is_an_error_only_for_a_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
     def refused(folder: Path) -> None:
         raise PermissionError(13, os.strerror(13), str(folder))

@@ -1,5 +1,4 @@
-"""What is said to be durable is there after a loss of power: each file was synced with its bytes, each folder with its
-names."""
+"""Durable writes sync every file after its last write and every folder after its last new entry."""
 
 from __future__ import annotations
 
@@ -26,7 +25,7 @@ from tests.unit.edgewater_server.log_server.log_records import make_batch, make_
 
 
 class Disk:
-    """Remembers what each file and folder held when it was synced last."""
+    """Records the content of each file and folder at its last fsync."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self._root = root
@@ -42,7 +41,7 @@ class Disk:
         return [path for path in (self._root, *self._root.rglob("*")) if not path.is_symlink()]
 
     def unsafe(self) -> list[str]:
-        """What is otherwise than it was synced."""
+        """Return the paths that have changed since their last fsync."""
         return [str(path) for path in self._paths() if self._synced.get(path.stat().st_ino, []) != _held(path)]
 
 
@@ -52,14 +51,14 @@ def _held(path: Path) -> object:
 
 
 def stages(root: Path) -> None:
-    """Rows, and a state that is too large for the transaction's record."""
+    """Stage rows, and a state that is too large for the transaction's record."""
     state = b"s" * (INLINE_STATE_BYTES_MAX + 1)
     link = Link(job="j", partition=0, origin_transaction=0, offset=1, topic_id="t", last_record_crc=7, state=state)
     stage(DirectoryStorage(root), paths.new_id(), {}, {"t": pa.table({"a": [1]})}, [link], {})
 
 
 def recovers(root: Path) -> None:
-    """The log after kill -9, when nothing had been synced yet."""
+    """Recover the message log after a kill -9 that came before any sync."""
     make_folder(root / "t-0")
     partition = make_partition(root / "t-0")
     batch = make_batch([b"x"])
@@ -69,7 +68,7 @@ def recovers(root: Path) -> None:
 
 
 def switches(root: Path) -> None:
-    """The version of an agent that runs next."""
+    """Switch the version of the agent that runs next."""
     make_folder(root / "2" / "bin")
     switch(root, "2")
 
@@ -86,10 +85,9 @@ def switches(root: Path) -> None:
     ],
     ids=["trial", "version", "settings", "identity", "folder", "sensors", "lake", "log"],
 )  # fmt: skip
-def test_what_was_written_survives_a_loss_of_power(
+def test_durable_write_leaves_nothing_unsynced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, write: Callable[[Path], object]
 ) -> None:
-    """Also the names on the way to it."""
     disk = Disk(tmp_path, monkeypatch)
     write(tmp_path)
     assert list(tmp_path.iterdir())

@@ -1,4 +1,4 @@
-"""Status files: whole or not there, bounded, and no reason to end."""
+"""Writing and reading status files, including on a full disk and in shared memory."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ from edgewater.errors import LimitError
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, read_status
 
 
-def test_what_is_written_is_read_with_who_wrote_it(tmp_path: Path) -> None:
-    """Name, process and times are added."""
+def test_status_is_read_back_with_name_pid_and_times(tmp_path: Path) -> None:
     StatusFile(tmp_path / "run", "bridge").write(state="running")
     found = read_status(tmp_path / "run", "bridge")
     assert found is not None
@@ -22,16 +21,14 @@ def test_what_is_written_is_read_with_who_wrote_it(tmp_path: Path) -> None:
     assert read_status(tmp_path / "run", "worker") is None
 
 
-def test_a_status_that_is_too_large_is_refused(tmp_path: Path) -> None:
-    """With the limit."""
+def test_oversized_status_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(LimitError, match=str(STATUS_BYTES_MAX)):
         StatusFile(tmp_path, "x").write(text="x" * STATUS_BYTES_MAX)
 
 
-def test_a_full_disk_leaves_the_old_file_and_ends_nobody(
+def test_full_disk_keeps_the_old_status_and_warns_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It is said once, until writing works again."""
     status = StatusFile(tmp_path, "x")
     status.write(number=1)
 
@@ -50,7 +47,7 @@ def test_a_full_disk_leaves_the_old_file_and_ends_nobody(
 
 @pytest.fixture
 def on_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The folder for what is in memory, while the run directory seems to be on a disk."""
+    """Make the run directory appear to be on a disk, and return the stand-in for shared memory."""
     memory = tmp_path / "memory"
     memory.mkdir()
     monkeypatch.setattr("edgewater.system.status_file._on_a_disk", lambda _path: True)
@@ -58,16 +55,17 @@ def on_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return memory
 
 
-def test_where_there_is_no_disk_behind_it_the_file_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A container's folder may be others' too, which do not have its memory."""
+def test_status_stays_in_the_run_directory_if_that_is_not_on_a_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Containers may share the folder but not their memory."""
     monkeypatch.setattr("edgewater.system.status_file._on_a_disk", lambda path: path != Path("/"))
     monkeypatch.setattr("edgewater.system.status_file._MEMORY", tmp_path)
     StatusFile(tmp_path / "run", "x").write(number=1)
     assert not (tmp_path / "run" / "x.json").is_symlink()
 
 
-def test_beside_a_disk_the_file_is_in_memory(tmp_path: Path, on_disk: Path) -> None:
-    """The run directory has a link; the next process of that name writes to the same file."""
+def test_run_directory_on_a_disk_links_to_a_reused_file_in_memory(tmp_path: Path, on_disk: Path) -> None:
     StatusFile(tmp_path, "x").write(number=1)
     link = tmp_path / "x.json"
     (file,) = on_disk.glob("*/*.json")
@@ -78,8 +76,7 @@ def test_beside_a_disk_the_file_is_in_memory(tmp_path: Path, on_disk: Path) -> N
     assert list(on_disk.glob("*/*")) == [file]
 
 
-def test_what_is_kept_outlives_the_machines_memory(tmp_path: Path, on_disk: Path) -> None:
-    """A status that is kept now and then is read where memory has lost it."""
+def test_saved_status_survives_a_reboot(tmp_path: Path, on_disk: Path) -> None:
     status = StatusFile(tmp_path, "devices", kept_every_s=1e-6)
     status.write(number=1)
     StatusFile(tmp_path, "x").write(number=1)
@@ -89,8 +86,7 @@ def test_what_is_kept_outlives_the_machines_memory(tmp_path: Path, on_disk: Path
     assert read_status(tmp_path, "x") is None
 
 
-def test_files_that_nobody_replaces_go(tmp_path: Path, on_disk: Path) -> None:
-    """What an ended process has left in memory is forgotten a week later."""
+def test_stale_files_in_memory_are_deleted(tmp_path: Path, on_disk: Path) -> None:
     StatusFile(tmp_path, "x").write(number=1)
     (old,) = on_disk.glob("*/*")
     os.utime(old, (1, 1))
@@ -99,8 +95,7 @@ def test_files_that_nobody_replaces_go(tmp_path: Path, on_disk: Path) -> None:
     assert (read_status(tmp_path, "y") or {})["number"] == 2
 
 
-def test_a_folder_that_others_can_write_is_not_used(tmp_path: Path, on_disk: Path) -> None:
-    """The file is in the run directory then."""
+def test_memory_folder_writable_by_others_is_not_used(tmp_path: Path, on_disk: Path) -> None:
     folder = on_disk / f"edgewater-{os.getuid()}"
     folder.mkdir()
     folder.chmod(0o777)

@@ -1,4 +1,4 @@
-"""A loop's wait is ended by each wake."""
+"""The file descriptor that wakes up an event loop."""
 
 import os
 import select
@@ -8,12 +8,12 @@ from edgewater.system.wakeup_fd import Wakeup
 
 
 def readable(wakeup):
-    """Without waiting."""
+    """Return True if the descriptor is readable right now."""
     return bool(select.select([wakeup], [], [], 0)[0])
 
 
-def test_a_wake_while_it_is_cleared_holds_back_no_later_one(monkeypatch):
-    """That one itself may be read away: the loop looks after it has cleared."""
+def test_wake_during_clear_does_not_suppress_later_wakes(monkeypatch):
+    """That wake itself may be drained, which is harmless because the loop checks for work after clearing."""
     with closing(Wakeup()) as wakeup:
         wakeup.wake()
         assert readable(wakeup)

@@ -1,4 +1,4 @@
-"""How findings of the doctors are printed."""
+"""Formatting the findings of the doctor commands."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ FINDINGS = [
 ]
 
 
-def test_findings_stand_in_columns() -> None:
-    """Status, check, evidence, and the fix below it; what would steer a terminal is escaped."""
+def test_findings_are_aligned_and_escaped() -> None:
     assert shown(FINDINGS) == [
         "ok    clock     synchronized",
         "fail  identity  no key\\nat \\x1b[2J\n                  -> enroll again",

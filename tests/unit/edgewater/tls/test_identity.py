@@ -1,4 +1,4 @@
-"""An identity's folder becomes TLS contexts for both ends, and what is missing in it is named."""
+"""Client and server TLS contexts from an identity folder."""
 
 from __future__ import annotations
 
@@ -15,22 +15,20 @@ from tests.kit.identities import TestedAuthority
 
 
 @pytest.mark.parametrize("context", [client_context, server_context])
-def test_a_missing_file_is_named(context: object, tmp_path: Path) -> None:
-    """An empty folder is no identity; the error has the file and the command that makes it."""
+def test_missing_file_error_names_the_file_and_the_enroll_command(context: object, tmp_path: Path) -> None:
     assert callable(context)
     with pytest.raises(SettingsError, match=r"authorities\.pem No such file.*edgewater agent enroll"):
         context(tmp_path)
 
 
-def test_a_file_that_is_no_certificate_is_named(tmp_path: Path) -> None:
-    """So is one that holds something else."""
+def test_invalid_pem_file_is_named_in_the_error(tmp_path: Path) -> None:
     (tmp_path / "authorities.pem").write_text("hello")
     with pytest.raises(SettingsError, match=r"authorities\.pem .*not a PEM file"):
         client_context(tmp_path)
 
 
 def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> str:
-    """The client's name as the server sees it; ssl.SSLError when one refuses the other."""
+    """Return the client's name as the server sees it. Raise ssl.SSLError if either side rejects the other."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     here = client.wrap_bio(to_client, to_server, server_hostname="127.0.0.1")
     there = server.wrap_bio(to_server, to_client, server_side=True)
@@ -42,8 +40,7 @@ def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> str:
     return str(subject[0][0][1])
 
 
-def test_contexts_follow_their_folders(tmp_path: Path) -> None:
-    """What is revoked, renewed or trusted anew while a process runs counts from its next handshake on."""
+def test_revocation_renewal_and_new_trust_apply_at_the_next_handshake(tmp_path: Path) -> None:
     place = TestedAuthority(tmp_path, int(time.time()))
     server_folder = place.identity(tmp_path / "server", "service:mqtt", "127.0.0.1")
     client, server = client_context(place.identity(tmp_path / "client", "pump-7")), server_context(server_folder)
@@ -58,8 +55,8 @@ def test_contexts_follow_their_folders(tmp_path: Path) -> None:
     assert shake_hands(client, server) == "pump-8", "what worked stays"
 
 
-def test_a_device_is_no_server(tmp_path: Path) -> None:
-    """A stolen device cannot play the broker: its certificate is good for clients only."""
+def test_device_certificate_is_rejected_for_a_server(tmp_path: Path) -> None:
+    """A stolen device must not be able to impersonate the broker."""
     place = TestedAuthority(tmp_path, int(time.time()))
     client = client_context(place.identity(tmp_path / "client", "pump-7"))
     with pytest.raises(ssl.SSLError, match="certificate purpose"):

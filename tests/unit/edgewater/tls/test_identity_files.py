@@ -1,4 +1,4 @@
-"""The context by which processes show their certificate: up to date while they run, and clear when it is wrong."""
+"""Replacing identity files, reloading them in a service's TLS context, and explaining handshake errors."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from tests.kit.wait import DEADLINE_S
 
 @pytest.fixture(scope="module")
 def ca() -> Authority:
-    """Whom everybody trusts here."""
+    """The CA that all parties trust."""
     return Authority()
 
 
 def met(identity: Path, context: ssl.SSLContext, host: str = "127.0.0.1") -> str:
-    """The common name by which a server with `identity` sees whoever connects with `context`."""
+    """Connect with `context` to a server with `identity`, and return the client's name as the server sees it."""
     names: list[str] = []
     here, there = socket.socketpair()
 
@@ -50,8 +50,7 @@ def met(identity: Path, context: ssl.SSLContext, host: str = "127.0.0.1") -> str
     return names[0]
 
 
-def test_what_is_found_wrong_replaces_nothing(tmp_path: Path) -> None:
-    """It is looked at before it counts, and nothing of it stays."""
+def test_replace_file_keeps_the_old_file_if_the_check_fails(tmp_path: Path) -> None:
 
     def wrong(file: Path) -> None:
         raise SettingsError(file.read_text())
@@ -63,13 +62,11 @@ def test_what_is_found_wrong_replaces_nothing(tmp_path: Path) -> None:
     assert [(file.name, file.read_text()) for file in tmp_path.iterdir()] == [("certificate.pem", "good")]
 
 
-def test_no_identity_is_no_tls() -> None:
-    """Empty is the default, on one machine."""
+def test_empty_identity_disables_tls() -> None:
     assert context_of("") is None
 
 
-def test_a_renewed_certificate_is_shown_with_the_next_connection(ca: Authority, tmp_path: Path) -> None:
-    """A context that a library was given once goes on with what is in the folder; half a renewal changes nothing."""
+def test_existing_context_uses_a_renewed_certificate_once_it_is_complete(ca: Authority, tmp_path: Path) -> None:
     log = ca.identity(tmp_path / "log", "service:log")
     mine = ca.identity(tmp_path / "mine", "service:bridge")
     context = context_of(str(mine))
@@ -78,9 +75,9 @@ def test_a_renewed_certificate_is_shown_with_the_next_connection(ca: Authority, 
     certificate = (mine / "certificate.pem").read_bytes()
     ca.identity(mine, "service:worker")
     whole = (mine / "certificate.pem").read_bytes()
-    (mine / "certificate.pem").write_bytes(certificate)  # the key is new, its certificate is not there yet
+    (mine / "certificate.pem").write_bytes(certificate)  # The new key is in place, but not its certificate.
     assert met(log, context) == "service:bridge"
-    assert context_of(str(mine)) is not None  # nor does it end a process that connects again just now
+    assert context_of(str(mine)) is not None  # A reconnect at this moment must not fail.
     (mine / "certificate.pem").write_bytes(whole)
     assert met(log, context) == "service:worker"
 
@@ -107,10 +104,9 @@ def test_a_renewed_certificate_is_shown_with_the_next_connection(ca: Authority, 
     ],
     ids=["expired", "another address", "another name", "another authority"],
 )
-def test_what_is_wrong_with_a_server(
+def test_invalid_server_certificate_is_explained_to_client_and_server(
     make: Callable[[Authority, Path], Path], host: str, said: str, ca: Authority, tmp_path: Path
 ) -> None:
-    """A client is told in words, and so is whoever starts a server with such a certificate."""
     log = make(ca, tmp_path / "log")
     context = context_of(str(ca.identity(tmp_path / "mine", "service:bridge")))
     assert context is not None
@@ -121,8 +117,7 @@ def test_what_is_wrong_with_a_server(
         checked_name(str(log), host)
 
 
-def test_a_server_without_tls(ca: Authority, tmp_path: Path) -> None:
-    """Whether it answers with something else or closes, TLS is what it does not speak."""
+def test_server_without_tls_is_explained(ca: Authority, tmp_path: Path) -> None:
     context = context_of(str(ca.identity(tmp_path / "mine", "service:bridge")))
     assert context is not None
     for answer in (b"HTTP/1.1 400 Bad Request\r\n\r\n", b""):
@@ -134,6 +129,5 @@ def test_a_server_without_tls(ca: Authority, tmp_path: Path) -> None:
         assert explained(found.value) == "it speaks no TLS on this port; give both sides an identity, or neither"
 
 
-def test_the_name_of_a_good_identity(ca: Authority, tmp_path: Path) -> None:
-    """As others will see it."""
+def test_valid_server_identity_returns_its_common_name(ca: Authority, tmp_path: Path) -> None:
     assert checked_name(str(ca.identity(tmp_path, "service:log")), "localhost") == "service:log"

@@ -1,4 +1,4 @@
-"""The line by which machines join: read whole or not at all, good for several, each under a name that is free."""
+"""Join tokens: parsing them, and enrolling machines with them."""
 
 from __future__ import annotations
 
@@ -28,18 +28,17 @@ HOUR_S = 3600
 
 @pytest.fixture
 def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
-    """An authority that devices ask without a network."""
+    """A CA that devices can call without a network."""
     return asked_directly(tmp_path, monkeypatch)
 
 
 def line_of(place: TestedAuthority, broker: str = "10.0.0.5:8883") -> Joining:
-    """A new line, as a machine reads it."""
+    """Create a join token and return it as a machine would parse it."""
     place.authority.store.keep(url="https://10.0.0.5:8443", mqtt=broker)
     return Joining.read(invitation(place.authority, HOUR_S, place.now_s).rpartition(" ")[2])
 
 
-def test_a_line_is_read_whole_or_not_at_all(place: TestedAuthority) -> None:
-    """It says broker and authority; with a character less or another one it is refused, and not repeated."""
+def test_join_token_round_trips_and_any_damage_is_rejected_without_leaking_it(place: TestedAuthority) -> None:
     line = line_of(place, "[fd00::2]:8883")
     text = line.text()
     assert (str(line.broker), line.token.url) == ("mqtts://[fd00::2]:8883", "https://[fd00::2]:8443")
@@ -61,8 +60,7 @@ def test_a_line_is_read_whole_or_not_at_all(place: TestedAuthority) -> None:
         assert text[-20:] not in str(caught.value)
 
 
-def test_several_machines_join_and_go_on(place: TestedAuthority, tmp_path: Path) -> None:
-    """Each gets its own name; the same line goes on where it was used, after its end too, and elsewhere says so."""
+def test_several_machines_join_with_one_token_and_keep_their_names(place: TestedAuthority, tmp_path: Path) -> None:
     line, pump, lamp = line_of(place), tmp_path / "identity", tmp_path / "lamp"
     assert join(line, pump, "pump-7").name == "pump-7"
     assert join(line, lamp, "lamp").name == "lamp"
@@ -79,8 +77,9 @@ def test_several_machines_join_and_go_on(place: TestedAuthority, tmp_path: Path)
     assert join(line_of(place), pump, "pump-7").until_s > place.now_s, "a certificate that had ended"
 
 
-def test_a_new_line_after_the_server_moved_or_the_device_was_revoked(place: TestedAuthority, tmp_path: Path) -> None:
-    """The certificate stays and is renewed at the new address; one that was revoked is replaced."""
+def test_new_token_keeps_the_certificate_after_a_move_and_replaces_a_revoked_one(
+    place: TestedAuthority, tmp_path: Path
+) -> None:
     identity = tmp_path / "identity"
     join(line_of(place), identity, "pump-7")
     certificate = (identity / "certificate.pem").read_text()
@@ -98,12 +97,11 @@ def test_a_new_line_after_the_server_moved_or_the_device_was_revoked(place: Test
     assert holder_of(identity).name == "pump-7"
 
 
-def test_an_answer_that_is_lost_is_given_again(
+def test_join_can_be_retried_after_a_lost_response(
     place: TestedAuthority,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The name is not taken by the machine's own first try."""
     line, ask = line_of(place), client._ask
 
     def lost(context: object, url: str, path: str, body: bytes | None) -> object:
@@ -119,8 +117,7 @@ def test_an_answer_that_is_lost_is_given_again(
     assert join(line, tmp_path / "identity", "pump-7").name == "pump-7"
 
 
-def test_names_that_nobody_gets(place: TestedAuthority) -> None:
-    """A service's, that of the stack's own device, and what names no device."""
+def test_reserved_and_invalid_names_are_rejected(place: TestedAuthority) -> None:
     place.authority.store.keep(own_device="server")
     secret = place.authority.token(ANY_DEVICE, (), "https://a", HOUR_S, place.now_s).secret
     for name, why in (("service:bridge", "is a service"), ("server", "another machine"), ("", "not"), ("a/b", "not")):
@@ -131,8 +128,9 @@ def test_names_that_nobody_gets(place: TestedAuthority) -> None:
         place.authority.enrol(secret, request_for(new_key()), place.now_s, "pump-7")
 
 
-def test_settings_of_an_agent_that_joins(place: TestedAuthority, tmp_path: Path) -> None:
-    """The line gives broker and certificate, which lies beside the spool; another broker beside it is refused."""
+def test_join_setting_provides_broker_and_identity_and_conflicts_with_mqtt(
+    place: TestedAuthority, tmp_path: Path
+) -> None:
     text = line_of(place).text()
     found = joined(AgentSettings(join=text, device="pump-7", dir=tmp_path))
     assert (found.mqtt, found.identity, found.join) == ("mqtts://10.0.0.5:8883", str(tmp_path / "identity"), "")
@@ -141,8 +139,7 @@ def test_settings_of_an_agent_that_joins(place: TestedAuthority, tmp_path: Path)
         joined(AgentSettings(join=text, mqtt="mqtt://other"))
 
 
-def test_the_line_outlives_the_authority_that_it_names(place: TestedAuthority, tmp_path: Path) -> None:
-    """After a change of the CA the machine has certificates of the new one, and the line goes on there."""
+def test_joined_machine_keeps_its_certificate_after_a_ca_rotation(place: TestedAuthority, tmp_path: Path) -> None:
     line, identity = line_of(place), tmp_path / "identity"
     join(line, identity, "pump-7")
     for _ in range(3):
@@ -154,8 +151,7 @@ def test_the_line_outlives_the_authority_that_it_names(place: TestedAuthority, t
     assert (identity / "certificate.pem").read_text() == certificate
 
 
-def test_a_device_whose_clock_is_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It joins an authority that is of tomorrow to it: the message has its own time, and how to set it."""
+def test_device_with_a_slow_clock_is_told_how_to_set_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = TestedAuthority(tmp_path, int(time.time()) + DAY_S)
     monkeypatch.setattr(client, "make_key", new_key)
     monkeypatch.setattr(client, "make_request", lambda key: request_for(key.read_text()))
