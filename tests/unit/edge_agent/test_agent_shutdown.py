@@ -1,4 +1,4 @@
-"""An agent that ends gives back all that it had."""
+"""An agent releases all its resources when it stops."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from edge_agent.settings import AgentSettings
 
 @pytest.fixture
 def _own_signals() -> Iterator[None]:
-    """What an agent does with its process's signals is taken back."""
+    """Restore the process's signal handlers, which the agent replaces."""
     before = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
     yield
     signal.set_wakeup_fd(-1)
@@ -26,8 +26,7 @@ def _own_signals() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_own_signals")
-def test_an_agent_that_ended_has_no_thread_and_no_file_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its spool, its broker, its functions' sockets, systemd's."""
+def test_stopped_agent_leaves_no_threads_or_open_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))

@@ -1,4 +1,4 @@
-"""What systemd hears of an agent."""
+"""The agent's sd_notify messages to systemd."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from edge_agent.systemd_notify import STATUS_INTERVAL_S, Notifier
 
 @pytest.fixture
 def system(tmp_path: Path) -> Iterator[socket.socket]:
-    """The socket that systemd listens at."""
+    """A socket that stands in for systemd's."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as found:
         found.bind(str(tmp_path / "notify"))
         found.setblocking(False)
@@ -23,7 +23,7 @@ def system(tmp_path: Path) -> Iterator[socket.socket]:
 
 
 def heard(system: socket.socket) -> list[str]:
-    """All that was said."""
+    """Return the datagrams that have arrived."""
     found = []
     while True:
         try:
@@ -32,8 +32,7 @@ def heard(system: socket.socket) -> list[str]:
             return found
 
 
-def test_it_says_ready_once_and_lives_four_times_an_interval(system: socket.socket) -> None:
-    """READY=1 once; WATCHDOG=1 when a quarter of the interval is over; a status when it changed, not too often."""
+def test_notifier_sends_ready_once_and_rate_limits_pings_and_status(system: socket.socket) -> None:
     environment = {"NOTIFY_SOCKET": system.getsockname(), "WATCHDOG_USEC": "40000000", "WATCHDOG_PID": str(os.getpid())}
     notifier = Notifier(environment)
     assert environment == {}
@@ -50,8 +49,7 @@ def test_it_says_ready_once_and_lives_four_times_an_interval(system: socket.sock
     notifier.close()
 
 
-def test_without_systemd_nothing_is_said(system: socket.socket) -> None:
-    """No address, no datagram; a watchdog that is another process's is not fed."""
+def test_notifier_sends_nothing_without_a_socket_or_for_another_pids_watchdog(system: socket.socket) -> None:
     Notifier({}).ready()
     notifier = Notifier({"NOTIFY_SOCKET": system.getsockname(), "WATCHDOG_USEC": "1000", "WATCHDOG_PID": "1"})
     notifier.alive(0.0)
@@ -59,8 +57,7 @@ def test_without_systemd_nothing_is_said(system: socket.socket) -> None:
     assert heard(system) == []
 
 
-def test_a_system_that_does_not_listen_hinders_nobody(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """It is one warning, not one for each sign of life."""
+def test_unreachable_notify_socket_logs_a_single_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "edgewater.agent")  # `agent replay`, tried in this process, makes it quieter
     notifier = Notifier({"NOTIFY_SOCKET": str(tmp_path / "gone")})
     notifier.ready()

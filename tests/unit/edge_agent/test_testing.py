@@ -1,4 +1,4 @@
-"""The test kit for functions, and that it does what the process of a function does."""
+"""FunctionKit, and its agreement with a real function process."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ HEAD = "from edge_agent import every, on_stream, on_topic, readings\n"
 
 @pytest.fixture
 def make(tmp_path: Path) -> Make:
-    """Kits of files with these texts."""
+    """A factory that creates a kit from the source code of function files."""
 
     def made(*texts: str, **options: Any) -> FunctionKit:
         paths = []
@@ -36,8 +36,7 @@ def make(tmp_path: Path) -> Make:
 
 
 class TestTime:
-    def test_timers_are_called_at_their_times(self, make: Make) -> None:
-        """Each call has the time at which it was due; the first is due at once."""
+    def test_advance_calls_each_timer_at_its_due_times(self, make: Make) -> None:
         kit = make("@every(2)\ndef a(): return 1\n@every(3)\ndef b(): return 2\n")
         start = kit.time_us
         kit.advance(6)
@@ -45,8 +44,7 @@ class TestTime:
         assert sorted(found) == [("a", 0), ("a", 2), ("a", 4), ("a", 6), ("b", 0), ("b", 3), ("b", 6)]
         assert kit.time_us == start + 6_000_000
 
-    def test_nothing_before_the_time_moves(self, make: Make) -> None:
-        """Loading calls nothing."""
+    def test_functions_are_not_called_before_the_first_advance(self, make: Make) -> None:
         kit = make("@every(1)\ndef a(): return 1\n")
         assert kit.rows() == []
         kit.advance(0)
@@ -55,13 +53,11 @@ class TestTime:
         assert len(kit.rows()) == 1
 
     @pytest.mark.parametrize("seconds", [-1, float("nan")])
-    def test_time_does_not_go_back(self, make: Make, seconds: float) -> None:
-        """Nor anywhere that is no number."""
+    def test_advance_rejects_negative_or_nan_seconds(self, make: Make, seconds: float) -> None:
         with pytest.raises(RejectError, match="must not be negative"):
             make("@every(1)\ndef a(): return 1\n").advance(seconds)
 
-    def test_state_is_new_in_each_kit(self, make: Make) -> None:
-        """A file is run anew for each kit, so that tests do not meet."""
+    def test_each_kit_starts_with_fresh_module_state(self, make: Make) -> None:
         text = "count = 0\n@every(1)\ndef a():\n    global count\n    count += 1\n    return count\n"
         for _ in range(2):
             kit = make(text)
@@ -70,8 +66,7 @@ class TestTime:
 
 
 class TestMessages:
-    def test_payloads(self, make: Make) -> None:
-        """Bytes as they are, text as UTF-8, the rest as JSON; the answer says how many functions heard it."""
+    def test_publish_encodes_payloads_and_returns_the_subscriber_count(self, make: Make) -> None:
         kit = make('@on_topic("a/#", stream="s")\ndef f(m): return {"t": m.topic, "p": m.text(), "at": m.time_us}\n')
         kit.advance(1)
         for payload in (b"x", "ü", 1.5, {"a": [None]}, None):
@@ -81,13 +76,11 @@ class TestMessages:
         assert {row["at"] for row in kit.rows("s")} == {kit.time_us}
 
     @pytest.mark.parametrize(("topic", "payload"), [("a/#", b""), ("", b""), ("a", object()), ("a", {1j: 2})])
-    def test_what_cannot_be_published(self, make: Make, topic: str, payload: Any) -> None:
-        """An error, and no call."""
+    def test_publish_rejects_an_invalid_topic_or_payload(self, make: Make, topic: str, payload: Any) -> None:
         with pytest.raises(EdgewaterError):
             make('@on_topic("#/a"[1:] + "a", stream="s")\ndef f(m): return {"a": 1}\n').publish(topic, payload)
 
-    def test_chains_run(self, make: Make) -> None:
-        """Rows of one function are given to those that read its stream, in order, over two files."""
+    def test_rows_flow_through_on_stream_chains_across_files(self, make: Make) -> None:
         kit = make(
             '@on_topic("a")\ndef f(m): return float(m.text())\n',
             '@on_stream("readings", stream="two")\ndef g(rows): return [{"x": r["value"] * 2} for r in rows]\n'
@@ -100,8 +93,7 @@ class TestMessages:
         kit.clear()
         assert kit.rows("three") == []
 
-    def test_async_functions(self, make: Make) -> None:
-        """A coroutine runs to its end, an async generator too; both keep one event loop."""
+    def test_coroutines_and_async_generators_run_on_a_persistent_event_loop(self, make: Make) -> None:
         text = (
             "import asyncio\nloops = set()\n"
             '@on_topic("a")\nasync def f(m):\n    await asyncio.sleep(0)\n'
@@ -119,8 +111,7 @@ class TestMessages:
 
 
 class TestErrors:
-    def test_an_error_is_raised_as_it_is(self, make: Make) -> None:
-        """The very exception, with what the agent would say as a note; the next call comes as if nothing had been."""
+    def test_function_exception_propagates_with_the_agents_message_as_a_note(self, make: Make) -> None:
         kit = make("@every(1)\ndef a():\n    raise KeyError('sensor')\n")
         with pytest.raises(KeyError) as raised:
             kit.advance(0)
@@ -130,23 +121,20 @@ class TestErrors:
         with pytest.raises(KeyError):
             kit.advance(1)
 
-    def test_a_wrong_value_has_the_functions_line(self, make: Make) -> None:
-        """A value that no column holds is a warning with the place of the function, once; the others are there."""
+    def test_invalid_value_warns_once_and_other_values_are_kept(self, make: Make) -> None:
         kit = make('@every(1, stream="s")\ndef a():\n    return {"x": [1], "y": 2}\n')
         with pytest.warns(UserWarning, match=r"column 'x' of function a .*kit_functions_0.py:2\)") as warned:
             kit.advance(1)
         assert len(warned) == 1
         assert [row["y"] for row in kit.rows("s")] == [2, 2]
 
-    def test_an_ordinary_answer_of_a_sensor(self, make: Make) -> None:
-        """Switches are numbers, texts have a table of their own, and nothing is nothing."""
+    def test_booleans_become_numbers_strings_go_to_readings_text_and_none_is_skipped(self, make: Make) -> None:
         kit = make('@every(1)\ndef a():\n    return {"t": 71.5, "state": "on", "mode": "idle", "humidity": None}\n')
         kit.advance(0)
         assert [(row["name"], row["value"]) for row in kit.rows()] == [("t", 71.5), ("state", 1.0)]
         assert [(row["name"], row["value"]) for row in kit.rows("readings_text")] == [("mode", "idle")]
 
-    def test_what_the_agent_would_refuse(self, make: Make, tmp_path: Path) -> None:
-        """Circles over files, two functions of one name, no file, a file that is none."""
+    def test_kit_rejects_cycles_duplicate_names_and_missing_files(self, make: Make, tmp_path: Path) -> None:
         a_to_b = '@on_stream("a", stream="b")\ndef f(rows): pass\n'
         with pytest.raises(RejectError, match="cycle"):
             make(a_to_b, '@on_stream("b", stream="a")\ndef g(rows): pass\n')
@@ -161,16 +149,14 @@ class TestErrors:
 
 
 class TestSources:
-    def test_a_module(self) -> None:
-        """A module that is imported already is a source too."""
+    def test_imported_module_is_accepted_as_a_source(self) -> None:
         from edge_agent.functions import host
 
         kit = FunctionKit(host)
         kit.advance(0.2)
         assert {row["name"] for row in kit.rows()} > {"load_1m"}
 
-    def test_the_application(self, make: Make) -> None:
-        """A WSGI application is found, beside functions or alone, and called by nobody else."""
+    def test_wsgi_app_is_exposed_and_not_listed_as_a_function(self, make: Make) -> None:
         text = "def app(environ, start_response):\n    return [b'hello']\n"
         kit = make(text + "@every(1)\ndef a(): return 1\n")
         assert kit.app is not None
@@ -182,33 +168,30 @@ class TestSources:
         "text",
         ["app = 5\n", "def app(): pass\n", "class app: pass\n", "application = None\n", "@every(1)\ndef app(): pass\n"],
     )
-    def test_what_is_no_application(self, make: Make, text: str) -> None:
-        """Another thing of that name is left alone."""
+    def test_non_wsgi_object_named_app_is_ignored(self, make: Make, text: str) -> None:
         assert make(text + "@every(1)\ndef a(): return 1\n").app is None
 
-    def test_the_applications_name(self, tmp_path: Path) -> None:
-        """It is called as its file, or with .app where a function has that name."""
+    def test_wsgi_app_is_named_after_its_file_with_a_suffix_on_conflict(self, tmp_path: Path) -> None:
         path = tmp_path / "pump_page.py"
         path.write_text("def application(environ, start_response): return []\n")
         assert list(load_file(path).functions) == ["pump_page"]
         path.write_text(HEAD + "def app(environ, start_response): return []\n@every(1)\ndef pump_page(): pass\n")
         assert list(load_file(path).functions) == ["pump_page", "pump_page.app"]
 
-    def test_a_name_that_would_hide_a_module(self, tmp_path: Path) -> None:
-        """json.py would break whoever imports json."""
+    def test_file_that_would_shadow_a_standard_module_is_rejected(self, tmp_path: Path) -> None:
         path = tmp_path / "json.py"
         path.write_text(HEAD + "@every(1)\ndef a(): pass\n")
         with pytest.raises(RejectError, match=r"my_json\.py"):
             load_file(path)
 
-    def test_proxies_in_a_module(self, make: Make) -> None:
-        """An object that raises whatever one asks it, as Flask's request does, is no function."""
+    def test_proxy_that_raises_on_attribute_access_is_ignored(self, make: Make) -> None:
+        """Flask's `request` is such an object."""
         text = "class P:\n    def __getattr__(self, name): raise RuntimeError(name)\np = P()\n"
         assert make(text + "@every(1)\ndef a(): return 1\n").functions == ("a",)
 
 
 class AgentOfOneProcess:
-    """The channel of a runner: gives messages, answers batches, takes the time."""
+    """A fake channel for a runner. It delivers messages, acknowledges batches and advances the clock."""
 
     def __init__(self, clock: ManualClock, things: list[Any], end_s: float) -> None:
         self.clock, self.things, self.end_s = clock, things, end_s
@@ -216,12 +199,12 @@ class AgentOfOneProcess:
         self.owed = 0
 
     def send(self, message: Any) -> None:
-        """Keep it; a batch is owed an answer."""
+        """Record the message. A batch is acknowledged by a later `receive()`."""
         self.sent.append(message)
         self.owed += isinstance(message, frames.Batch)
 
     def receive(self, timeout_s: float) -> Any:
-        """An answer, a message whose time has come, Stop at the end, or nothing after `timeout_s`."""
+        """Return an acknowledgement, a message that is due, Stop at the end, or None after `timeout_s`."""
         if self.owed:
             self.owed -= 1
             return frames.Answer()
@@ -243,8 +226,7 @@ class AgentOfOneProcess:
         ('@on_topic("t/+")\nasync def f(m): return [("a", m.json()), (1700000000000000, "b", 1)]\n', "readings"),
     ],
 )  # fmt: skip
-def test_kit_and_process_give_the_same_rows(make: Make, tmp_path: Path, text: str, stream: str) -> None:
-    """The same file over the same seconds and messages: the rows of the kit are those that the process sends."""
+def test_kit_and_function_process_produce_the_same_rows(make: Make, tmp_path: Path, text: str, stream: str) -> None:
     kit = make(text, start_us=ManualClock().time_us())
     messages = [(0.7, "t/a", b"1"), (1.4, "t/b", b"2"), (1.9, "u", b"3")]
     clock = ManualClock()
@@ -273,8 +255,7 @@ def test_kit_and_process_give_the_same_rows(make: Make, tmp_path: Path, text: st
     )
 
 
-def test_a_module_made_by_hand() -> None:
-    """A module without a file is one of version nothing."""
+def test_module_without_a_file_is_accepted_as_a_source() -> None:
     from edge_agent import every
 
     module = types.ModuleType("by_hand")

@@ -1,4 +1,4 @@
-"""What decides about a call: strategies, rests, rules, rights, and the device's desk."""
+"""Gateway calls: balancing strategies, cool-downs, access rules, retries and the device's dispatcher."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from edgewater_server.mqtt_broker.acl import Access, rules
 
 
 @pytest.mark.parametrize("strategy", CALL_STRATEGIES)
-def test_shares_are_fair_also_after_one_joins_or_leaves(strategy, seed) -> None:
-    """By weight where that counts; within five standard deviations, or two calls for those that take turns."""
+def test_strategies_distribute_calls_fairly_after_a_device_joins_or_leaves(strategy, seed) -> None:
+    """The tolerance is five standard deviations, or two calls for the round-robin strategies."""
     generator = random.Random(seed)
     every = [Endpoint(f"d{number}", generator.randint(1, 5)) for number in range(generator.randint(3, 9))]
     for endpoints, gone in ((every[:-1], set()), (every, set()), (every, {"d0"})):
@@ -43,8 +43,7 @@ def test_shares_are_fair_also_after_one_joins_or_leaves(strategy, seed) -> None:
             assert abs(got[name] - share) <= (2 if strategy in ("round-robin", "weighted") else 5 * share**0.5)
 
 
-def test_only_the_keys_of_who_joins_move_and_the_busy_get_less(seed) -> None:
-    """In whatever order a gateway has heard of them."""
+def test_hashing_moves_only_the_new_devices_keys_and_busy_devices_get_fewer_calls(seed) -> None:
     generator, busy = random.Random(seed), Counter()
     every = [Endpoint(f"d{generator.random()}") for _ in range(10)]
     before, after = chooser("hash", every[1:], generator, busy), chooser("hash", every[::-1], generator, busy)
@@ -58,8 +57,7 @@ def test_only_the_keys_of_who_joins_move_and_the_busy_get_less(seed) -> None:
 
 
 @pytest.mark.parametrize(("took_s", "failed"), [(0.01, True), (1.0, False)])
-def test_who_fails_or_is_slow_rests_and_is_tried_gently(took_s, failed) -> None:
-    """One call after the rest, and twice the rest when that is bad too."""
+def test_failing_or_slow_device_cools_down_and_is_probed_with_one_call(took_s, failed) -> None:
     health = Health()
     for _ in range(20):
         health.answered("good", 0, 0.01, failed=False)
@@ -77,8 +75,7 @@ def test_who_fails_or_is_slow_rests_and_is_tried_gently(took_s, failed) -> None:
     assert not health.resting(3)
 
 
-def test_the_desk_runs_nothing_twice_late_or_of_another_session() -> None:
-    """And refuses what is too much."""
+def test_dispatcher_rejects_duplicate_late_foreign_and_excess_calls() -> None:
     said, given = [], []
     desk = Desk("pump", 1, lambda _, payload: said.append(call_messages.decode(payload)))
 
@@ -98,8 +95,7 @@ def test_the_desk_runs_nothing_twice_late_or_of_another_session() -> None:
     assert [(one.outcome, one.status) for one in said[1:]] == [("too-late", 504), ("done", 200), ("refused", 429)]
 
 
-def test_rules(tmp_path) -> None:
-    """Who may, and a mistake with its line."""
+def test_rules_select_by_caller_and_errors_name_the_line(tmp_path) -> None:
     rule = Rule(("valve*",), ("service:shop",), ("north-*",))
     assert rule_for([rule], "service:shop", "valve2", "north-1") == rule
     assert rule_for([rule], LOCAL, "other", "") == Rule()
@@ -110,8 +106,7 @@ def test_rules(tmp_path) -> None:
         read_rules(tmp_path / "r.toml")
 
 
-def test_nobody_is_called_unasked() -> None:
-    """Not by another device, nor through an open broker or an open gateway."""
+def test_calls_are_denied_by_default_from_devices_and_through_open_brokers_or_gateways() -> None:
     access = Access(rules(mapped=["#"]))
     for name in ("lamp", "", "service:bridge"):
         assert access.refuses(name, "publish to", "edgewater/call/pump")
@@ -124,8 +119,7 @@ def test_nobody_is_called_unasked() -> None:
         run(GatewaySettings(host="0.0.0.0"), None, print)
 
 
-def test_a_bundle_has_no_secret_of_the_settings_or_the_environment(monkeypatch) -> None:
-    """And still says where the broker is."""
+def test_support_bundle_redacts_secrets_but_keeps_the_broker_address(monkeypatch) -> None:
     monkeypatch.setenv("PLC_PASSWORD", "hunter4")
     settings = AgentSettings(mqtt="mqtt://a:hunter1@one,mqtt://b:hunter2@two", join="hub:8883#hunter3")
     body = Support(settings, lambda: {"last_error": "hunter4 is wrong"}).answer(call_messages.Call("@support")).body
@@ -134,7 +128,7 @@ def test_a_bundle_has_no_secret_of_the_settings_or_the_environment(monkeypatch) 
 
 
 class Scripted:
-    """Three devices that are there; whoever is called ends with the next of `ends`."""
+    """Three fake devices that are online. Each call finishes with the next outcome in `ends`."""
 
     connected = True
 
@@ -173,15 +167,13 @@ class Scripted:
         (True, [(502, "unknown"), (429, "refused"), (429, "refused")], 3, "unknown"),
     ],
 )
-def test_what_is_tried_again(safe, ends, tries, outcome):
-    """What may have run only where it is safe; and it is never said not to have run."""
+def test_call_that_may_have_run_is_retried_only_if_it_is_safe(safe, ends, tries, outcome):
     devices = Scripted(*ends)
     assert devices.outcomes(1, safe=safe) == [outcome]
     assert len(devices.called) == len({*devices.called}) == tries
 
 
-def test_retries_have_a_budget_and_keep_to_the_devices_of_their_rule():
-    """A function that fails everywhere gets a fifth more calls, not twice as many."""
+def test_retries_stay_within_the_budget_and_the_rules_devices():
     devices = Scripted((500, "done"))
     devices.outcomes(100, safe=True, devices=("a", "b"))
     assert 120 <= len(devices.called) <= 130

@@ -1,4 +1,4 @@
-"""A clock that is not set: how that is known, and how rows are marked and corrected."""
+"""Detecting an unset clock, and flagging and correcting its rows."""
 
 from __future__ import annotations
 
@@ -31,21 +31,20 @@ YEAR_1970_US = 60_000_000
         (Evidence(stepped=True), YEAR_1970_US, False),
     ],
 )
-def test_when_a_clock_is_set(evidence: Evidence, now_us: int, known: bool) -> None:
-    """A clock is believed unless it is before this program, or a time service is still to set it."""
+def test_clock_is_trusted_unless_it_is_too_early_or_awaits_its_time_service(
+    evidence: Evidence, now_us: int, known: bool
+) -> None:
     assert is_set(evidence, now_us) is known
 
 
-def test_what_a_later_look_may_not_see() -> None:
-    """Only a clock that its service has set, on a machine without a battery, has to be remembered as set."""
+def test_only_a_synchronized_clock_without_rtc_must_be_recorded_as_set() -> None:
     assert rests_on_its_service(Evidence(service=True, synchronised=True), NOW_US)
     assert not rests_on_its_service(Evidence(service=True, synchronised=True, battery_us=NOW_US), NOW_US)
     assert not rests_on_its_service(Evidence(service=True), NOW_US)
     assert not rests_on_its_service(Evidence(), NOW_US)
 
 
-def test_what_a_machine_says(tmp_path: Path) -> None:
-    """The files of kernel and time service become evidence; where there are none, there is nothing to judge by."""
+def test_evidence_is_read_from_kernel_and_time_service_files(tmp_path: Path) -> None:
     bare = Machine(tmp_path)
     assert (bare.boot, bare.evidence()) == ("unknown", Evidence())
     files = {
@@ -61,8 +60,7 @@ def test_what_a_machine_says(tmp_path: Path) -> None:
     assert machine.evidence(stepped=True) == Evidence(True, True, EARLIEST_US + 1_000_000, True)
 
 
-def test_the_offset_does_not_move(seed: int) -> None:
-    """While nobody sets the clock, it keeps its distance from the time since the boot."""
+def test_clock_offset_is_stable_unless_the_clock_is_stepped(seed: int) -> None:
     machine = Machine()
     found = [machine.offset_us() for _ in range(50)]
     assert max(found) - min(found) < 50_000
@@ -77,8 +75,7 @@ def _rows(body: bytes, count: int) -> list[tuple[Any, Any]]:
     return [(row["ts"], row.get("unset_clock")) for row in rows_of_body(body, count)]
 
 
-def test_rows_are_marked_and_corrected() -> None:
-    """Rows whose times the clock can have said are marked, and move by as much as it was off; others stay."""
+def test_only_rows_in_the_clocks_range_are_flagged_and_corrected() -> None:
     mark = mark_of("b0", 1000)
     unset = Stretch(mark, 1000, 2000)
     body = marked(_body([1500, 999_999, 1600]), 3, [unset])
@@ -87,8 +84,7 @@ def test_rows_are_marked_and_corrected() -> None:
     assert _rows(marked(_body([1500, 1600]), 2, [unset]), 2) == [(1500, mark), (1600, mark)]
 
 
-def test_what_needs_no_change_is_the_same() -> None:
-    """Bytes without a mark, or with one of another boot, are given back as they are."""
+def test_body_without_matching_rows_or_flags_is_returned_unchanged() -> None:
     body = _body([10, 20])
     assert marked(body, 2, [Stretch(mark_of("b0", 1000), 1000, 2000)]) is body
     assert marked(body, 2, [Stretch("", 0, 100), Stretch(mark_of("b0", 0), 0, 100)]) is body
@@ -98,8 +94,7 @@ def test_what_needs_no_change_is_the_same() -> None:
     assert corrected(foreign, 2, "b0", 5) is foreign
 
 
-def test_a_batch_over_the_moment_at_which_the_clock_was_set() -> None:
-    """Rows before and after it are told apart by their times; where both could be, the later clock counts."""
+def test_batch_spanning_a_clock_step_is_flagged_by_time_and_the_later_range_wins() -> None:
     mark = mark_of("b0", 1000)
     stretches = [Stretch("", 500_000, 600_000), Stretch(mark, 1000, 2000)]
     assert _rows(marked(_body([1990, 500_001]), 2, stretches), 2) == [(1990, mark), (500_001, None)]

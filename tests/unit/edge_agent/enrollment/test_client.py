@@ -1,4 +1,4 @@
-"""Enrolling and renewing on the device: what is asked, what is written, and what a power cut leaves."""
+"""Enrollment and renewal on the device: the requests, the files, and power failures."""
 
 from __future__ import annotations
 
@@ -21,18 +21,20 @@ from tests.kit.required import requires
 
 
 class PowerCut(BaseException):
-    """Nothing after it happens."""
+    """A simulated power failure."""
 
 
 @pytest.fixture
 def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
-    """An authority that devices ask without a network, with keys and requests made in this process."""
+    """A CA that devices reach without a network. Keys and signing requests are generated in this process."""
     return asked_directly(tmp_path, monkeypatch)
 
 
 def cuts(monkeypatch: pytest.MonkeyPatch, identity: Path, run: Callable[[], object]) -> Iterator[None]:
-    """Let `run` lose its power before its first change of the disk, its second, and so on, until it goes through; each
-    time on the identity as it was."""
+    """Repeat `run` with a power failure before its first disk write, its second and so on, until it completes.
+
+    Each attempt starts from the original identity folder.
+    """
     before = shutil.copytree(identity, identity.with_name("before"))
     left = 0
 
@@ -65,8 +67,9 @@ def cuts(monkeypatch: pytest.MonkeyPatch, identity: Path, run: Callable[[], obje
     raise AssertionError("it never went through")
 
 
-def test_a_power_cut_while_enrolling(place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Wherever it is cut, the folder holds the old identity or the new one, and the same token works again."""
+def test_power_failure_during_enrollment_leaves_the_old_or_new_identity_and_the_token_valid(
+    place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     identity = tmp_path / "identity"
     enroll(place.token("old").text(), identity)
     text, names = "", []
@@ -87,9 +90,10 @@ def test_a_power_cut_while_enrolling(place: TestedAuthority, tmp_path: Path, mon
     assert (identity / "key.pem").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_power_cut_while_renewing(place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new certificate, new authorities and new revocations come one by one, each whole, and fit at every moment: who
-    vouches for the certificate is trusted, and has a list of what it has revoked."""
+def test_power_failure_during_renewal_leaves_consistent_files(
+    place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """At every point, the certificate's issuer must be trusted and must have a revocation list."""
     identity = tmp_path / "identity"
     enroll(place.token("pump-7").text(), identity)
     key = (identity / "key.pem").read_text()
@@ -111,8 +115,7 @@ def test_a_power_cut_while_renewing(place: TestedAuthority, tmp_path: Path, monk
     assert [path.name for path in identity.iterdir() if path.name.startswith(".")] == []
 
 
-def test_too_late(place: TestedAuthority, tmp_path: Path) -> None:
-    """A device that was off until its certificate had expired says so, and how to mend it."""
+def test_renewing_an_expired_certificate_fails_with_enrollment_advice(place: TestedAuthority, tmp_path: Path) -> None:
     identity = tmp_path / "identity"
     enroll(place.token("pump-7").text(), identity)
     place.now_s += LIFE_S
@@ -122,8 +125,9 @@ def test_too_late(place: TestedAuthority, tmp_path: Path) -> None:
     assert renew(identity).until_s == place.now_s + LIFE_S
 
 
-def test_somebody_in_between(place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever answers at the URL with another certificate does not get the token's secret."""
+def test_server_with_another_fingerprint_never_receives_the_token(
+    place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     token = place.token("pump-7")
     other = TestedAuthority(tmp_path / "other").authority.authorities
     asked = []
@@ -140,8 +144,9 @@ def test_somebody_in_between(place: TestedAuthority, tmp_path: Path, monkeypatch
 
 
 @pytest.mark.slow
-def test_the_systems_openssl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It makes a key and a request that the authority takes; where it is missing, the package is named."""
+def test_openssl_creates_an_acceptable_request_or_is_reported_as_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     requires("openssl")
     key = tmp_path / "key.pem"
     key.write_text(openssl.make_key())

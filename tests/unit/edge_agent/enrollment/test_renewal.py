@@ -1,4 +1,4 @@
-"""The agent's upkeep of its identity: when it asks, and what it tells."""
+"""Certificate renewal in a running agent: its schedule and its warnings."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.kit.wait import until
 
 
 class Bench:
-    """Upkeep of the identity of pump-7; `answer` is what asking gives: a certificate when due, or an error."""
+    """A renewer for the device pump-7. `answer` controls whether the fake CA issues certificates or fails."""
 
     def __init__(self, directory: Path, seed: int) -> None:
         self.place = TestedAuthority(directory)
@@ -37,7 +37,7 @@ class Bench:
         return holder_of(directory)
 
     def run(self, seconds: float, step_s: float = 3600, *, connected: bool = True) -> int:
-        """Let time pass; how often there was a new identity."""
+        """Advance the clock, and return how often the certificate changed."""
         changes = 0
         for _ in range(int(seconds / step_s)):
             self.clock.advance(step_s)
@@ -50,12 +50,10 @@ class Bench:
 
 @pytest.fixture
 def bench(tmp_path: Path, seed: int) -> Bench:
-    """A fresh one."""
     return Bench(tmp_path, seed)
 
 
-def test_it_asks_daily_and_renews_at_two_thirds(bench: Bench) -> None:
-    """Once a day, and at the sixtieth day of ninety, when there is a new certificate."""
+def test_renewer_checks_daily_and_renews_at_two_thirds_of_the_lifetime(bench: Bench) -> None:
     assert bench.run(59 * DAY_S) == 0
     assert 55 <= len(bench.asked_s) <= 61, "it is polled once an hour here"
     assert bench.run(2 * DAY_S) == 1
@@ -63,8 +61,7 @@ def test_it_asks_daily_and_renews_at_two_thirds(bench: Bench) -> None:
     assert bench.upkeep.problem == ""
 
 
-def test_an_authority_that_is_away(bench: Bench) -> None:
-    """It is asked again with back-off; people hear of it when a sixth of the life is left, and when it is over."""
+def test_unreachable_ca_is_retried_with_backoff_and_reported_before_expiry(bench: Bench) -> None:
     bench.answer = RetryError("the authority does not answer")
     bench.run(3600, 10)
     pauses = [after - before for before, after in zip(bench.asked_s, bench.asked_s[1:], strict=False)]
@@ -79,8 +76,7 @@ def test_an_authority_that_is_away(bench: Bench) -> None:
     assert "edgewater enroll pump-7" in bench.upkeep.problem
 
 
-def test_revoked_is_told_at_once(bench: Bench) -> None:
-    """A refusal is a problem from the moment it is heard; losing the broker makes it ask within a minute."""
+def test_disconnect_triggers_a_check_and_revocation_is_reported_immediately(bench: Bench) -> None:
     bench.run(120, 1)
     bench.answer = StopError("the certificate of pump-7 was revoked")
     before = len(bench.asked_s)
@@ -89,8 +85,7 @@ def test_revoked_is_told_at_once(bench: Bench) -> None:
     assert bench.upkeep.problem == "the certificate of pump-7 was revoked"
 
 
-def test_a_new_enrolment_is_noticed(bench: Bench) -> None:
-    """Files that somebody else replaces are a new identity, too, and mend the problem."""
+def test_externally_replaced_certificate_is_detected_and_clears_the_problem(bench: Bench) -> None:
     bench.answer = StopError("revoked")
     bench.run(62, 1)
     assert bench.upkeep.problem == "revoked"

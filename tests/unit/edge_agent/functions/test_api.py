@@ -1,4 +1,4 @@
-"""What authors of functions use: the decorator, `readings`, and what a function may return."""
+"""The `every` decorator, `readings()`, the return values of functions, and the loader."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ Row = tuple[int, str, float]
 
 
 def columns(batch: Batch) -> dict[str, Column]:
-    """The columns of a batch."""
+    """Decode the columns of a batch."""
     message = wire.encode_batch(batch.body, device="d", epoch=1, seq=1, rows=batch.rows, stream=batch.stream)
     return {column.name: column for column in wire.decode_columns(*wire.decode_header(message))}
 
 
 def rows(batch: Batch) -> list[Row]:
-    """The rows of a batch, as a reader of the tables would see them."""
+    """Decode the rows of a batch as a table would show them."""
     found = columns(batch)
     codes = found["name"].buffers[0]
     formats = {1: "B", 2: "h", 4: "i"}
@@ -45,15 +45,14 @@ def rows(batch: Batch) -> list[Row]:
 
 
 def collected(*results: Any, batch_rows: int = 1000) -> list[list[Row]]:
-    """The batches made of some calls' results, the unfinished one last."""
+    """Return the batches that the results of some calls produce, including the final flush."""
     collector = ReadingsCollector(batch_rows, "tank")
     batches = [rows(batch) for result in results for batch in collector.add(result, TS)]
     return batches + [rows(batch) for batch in collector.flush()]
 
 
 class TestEvery:
-    def test_it_declares_and_leaves_the_function_alone(self) -> None:
-        """A decorated function is still the function, so that it can be called and tested as any other."""
+    def test_every_attaches_a_declaration_and_leaves_the_function_callable(self) -> None:
 
         @every(0.5, stream="alarms")
         def siren() -> dict[str, int]:
@@ -65,25 +64,21 @@ class TestEvery:
         assert siren() == {"on": 1}
 
     @pytest.mark.parametrize("seconds", [0, -1, 0.0001, 1e9, float("nan"), "1", True, None])
-    def test_an_interval_outside_its_bounds(self, seconds: Any) -> None:
-        """A wrong interval is an error where the file is loaded, and quotes it."""
+    def test_every_rejects_an_invalid_interval(self, seconds: Any) -> None:
         with pytest.raises(RejectError, match="every"):
             every(seconds)
 
-    def test_a_stream_that_no_table_can_have(self) -> None:
-        """The stream's name is checked with the decorator."""
+    def test_every_rejects_an_invalid_stream_name(self) -> None:
         with pytest.raises(RejectError, match="stream name"):
             every(1, stream="my stream")
 
     @pytest.mark.parametrize("stream", ["readings_1m", "readings_text", "Skipped", "dead_letters", "clock_corrections"])
-    def test_a_stream_that_is_a_table_of_edgewaters_own(self, stream: str) -> None:
-        """Its rows could never land."""
+    def test_every_rejects_the_name_of_a_built_in_table(self, stream: str) -> None:
         with pytest.raises(RejectError, match=f"is taken: .* use another, as my_{stream.lower()}"):
             every(1, stream=stream)
 
     @pytest.mark.parametrize("stream", ["hours_partials", "_own", "a" * 64])
-    def test_a_stream_whose_name_no_table_has(self, stream: str) -> None:
-        """The lake refuses such a table."""
+    def test_every_rejects_a_stream_name_that_the_lake_cannot_store(self, stream: str) -> None:
         with pytest.raises(RejectError, match="cannot be a table"):
             every(1, stream=stream)
         with pytest.raises(RejectError, match="is not allowed"):
@@ -91,40 +86,32 @@ class TestEvery:
 
 
 class TestReturned:
-    def test_a_mapping(self) -> None:
-        """A mapping gives one row each, stamped with the time of the call."""
+    def test_mapping_gives_one_reading_per_item_at_the_call_time(self) -> None:
         assert collected({"a": 1, "b": 2.5}) == [[(TS, "a", 1.0), (TS, "b", 2.5)]]
 
-    def test_rows_with_and_without_time(self) -> None:
-        """Pairs take the time of the call, triples their own."""
+    def test_pairs_get_the_call_time_and_triples_keep_their_own(self) -> None:
         assert collected([("a", 1), (TS - 5, "a", 2)]) == [[(TS, "a", 1.0), (TS - 5, "a", 2.0)]]
 
-    def test_a_generator(self) -> None:
-        """Any iterable of rows will do."""
+    def test_generator_of_pairs_is_accepted(self) -> None:
         assert collected((name, 1) for name in "ab") == [[(TS, "a", 1.0), (TS, "b", 1.0)]]
 
     @pytest.mark.parametrize("nothing", [None, {}, []])
-    def test_nothing(self, nothing: Any) -> None:
-        """A function that has nothing to say makes no batch."""
+    def test_empty_result_produces_no_batch(self, nothing: Any) -> None:
         assert collected(nothing) == []
 
-    def test_rows_of_several_calls_become_one_batch(self) -> None:
-        """Rows are gathered up to batch_rows, over calls, and cut exactly there."""
+    def test_rows_accumulate_across_calls_and_split_at_batch_rows(self) -> None:
         batches = collected(*({"a": i, "b": i} for i in range(5)), batch_rows=4)
         assert [len(batch) for batch in batches] == [4, 4, 2]
 
-    def test_values_keep_their_meaning(self) -> None:
-        """Floats as they are (infinite ones too), booleans as 1 and 0, exact integers."""
+    def test_infinity_booleans_and_large_integers_convert_exactly(self) -> None:
         ((a, c, d),) = collected({"a": float("inf"), "c": True, "d": 1 << 60})
         assert (a[2], c[2], d[2]) == (float("inf"), 1.0, float(1 << 60))
 
-    def test_one_ordinary_answer_of_a_sensor(self) -> None:
-        """Switches are numbers, and what has no value now has no row."""
+    def test_switch_states_become_numbers_and_missing_values_are_skipped(self) -> None:
         answer = {"temperature": 71.5, "state": "on", "door": True, "humidity": None, "pressure": float("nan")}
         assert collected(answer) == [[(TS, "temperature", 71.5), (TS, "state", 1.0), (TS, "door", 1.0)]]
 
-    def test_texts_go_to_a_stream_of_their_own(self) -> None:
-        """With the time that their row was given; so do the digits of an integer that float64 cannot hold."""
+    def test_strings_and_inexact_integers_go_to_readings_text(self) -> None:
         collector = ReadingsCollector(1000, "tank")
         early = datetime(1971, 1, 1, tzinfo=UTC)
         given = [("mode", "idle"), (early, "serial", (1 << 53) + 1), ("level", 2)]
@@ -145,8 +132,7 @@ class TestReturned:
     @pytest.mark.parametrize(
         "bad", [("bad", [1]), ("bad", 1j), ("bad", b"on"), ("", 1), (3, 1), ("\ud800", 1), ("now", "bad", 1)]
     )
-    def test_a_value_that_cannot_be_taken_costs_itself(self, bad: Any) -> None:
-        """It is told once, with its reason, and counted; the others of the call are there."""
+    def test_invalid_value_is_dropped_counted_and_warned_about_once(self, bad: Any) -> None:
         collector = ReadingsCollector(1000, "tank")
         for _ in range(3):
             list(collector.add([("before", 1), bad, ("after", 2)], TS))
@@ -160,8 +146,7 @@ class TestReturned:
         ("ts", "unit"),
         [(TS // 10**6, "seconds"), (TS / 1e6, "seconds"), (TS // 1000, "milliseconds"), (TS * 1000, "nanoseconds")],
     )
-    def test_a_time_in_another_unit(self, ts: float, unit: str) -> None:
-        """Its magnitude tells which, and the author is told once; in columns too."""
+    def test_timestamp_unit_is_inferred_from_its_magnitude_with_one_warning(self, ts: float, unit: str) -> None:
         collector = ReadingsCollector(1000, "tank")
         list(collector.add([(ts, "a", 1), (ts, "b", 1)], TS))
         found = list(collector.flush())
@@ -174,30 +159,26 @@ class TestReturned:
         assert "2023-11-14 22:13:20 UTC" in told
 
     @pytest.mark.parametrize("per_s", [1, 1000, 10**6, 10**9])
-    def test_a_time_from_a_clock_that_begins_in_1970(self, per_s: int) -> None:
-        """Where magnitudes tell nothing the unit is that which fits the device's clock."""
+    def test_timestamp_unit_follows_the_device_clock_near_1970(self, per_s: int) -> None:
         collector = ReadingsCollector(1000, "tank")
         list(collector.add([(90 * per_s, "a", 1)], 90_500_000))
         (batch,) = collector.flush()
         assert rows(batch) == [(90_000_000, "a", 1.0)]
 
     @pytest.mark.parametrize("wrong", [b"on", object(), [1], [("a",)], [("a", 1, 2, 3)], [{"a": 1}]])
-    def test_other_shapes_are_errors(self, wrong: Any) -> None:
-        """What is no row is refused before anything is gathered."""
+    def test_result_of_the_wrong_shape_is_rejected_and_nothing_is_buffered(self, wrong: Any) -> None:
         collector = ReadingsCollector(1000, "tank")
         with pytest.raises(RejectError):
             list(collector.add(wrong, TS))
         assert collector.rows == 0
 
-    def test_names_bound_a_batch_too(self) -> None:
-        """A batch is cut when its names become large, although it has few rows."""
+    def test_batch_is_split_when_its_names_grow_large(self) -> None:
         batches = collected({f"{i}{'x' * 50_000}": i for i in range(10)})
         assert len(batches) > 2
         assert sum(len(batch) for batch in batches) == 10
 
     @pytest.mark.parametrize(("names", "width"), [(3, 1), (300, 2)])
-    def test_codes_are_as_narrow_as_they_can(self, names: int, width: int) -> None:
-        """A byte a row up to 256 names."""
+    def test_name_codes_use_the_narrowest_integer_type(self, names: int, width: int) -> None:
         collector = ReadingsCollector(1000, "tank")
         list(collector.add({f"n{i}": i for i in range(names)}, TS))
         (batch,) = collector.flush()
@@ -205,15 +186,13 @@ class TestReturned:
 
 
 class TestReadings:
-    def test_columns_go_through_as_they_are(self) -> None:
-        """Arrays become a batch of their own, after the single rows that came before."""
+    def test_arrays_form_their_own_batch_after_the_buffered_rows(self) -> None:
         bulk = readings(
             ts=array("q", [TS + 1, TS + 2]), names=["a", "b"], codes=array("B", [1, 0]), values=array("d", [5, 6])
         )
         assert collected({"single": 1}, bulk) == [[(TS, "single", 1.0)], [(TS + 1, "b", 5.0), (TS + 2, "a", 6.0)]]
 
-    def test_many_rows_become_several_batches(self) -> None:
-        """More rows than a batch may have are cut, in order."""
+    def test_long_arrays_are_split_into_batches_in_order(self) -> None:
         count = 2 * BULK_ROWS_MAX + 1
         bulk = readings(
             ts=array("q", range(TS, TS + count)),
@@ -237,8 +216,7 @@ class TestReadings:
             {"names": [""]},
         ],
     )
-    def test_wrong_columns(self, change: dict[str, Any]) -> None:
-        """Other types, unequal lengths, codes without a name: refused when the batch is made, in the author's code."""
+    def test_readings_rejects_wrong_types_lengths_and_codes(self, change: dict[str, Any]) -> None:
         good = {"ts": array("q", [1]), "names": ["a"], "codes": array("B", [0]), "values": array("d", [1.0])}
         readings(**good)  # type: ignore[arg-type]
         with pytest.raises(RejectError):
@@ -251,8 +229,7 @@ class TestLoader:
         path.write_text(text)
         return load_file(path)
 
-    def test_functions_in_order_with_the_files_version(self, tmp_path: Path) -> None:
-        """Decorated functions of the file, by name; the version is the digest of the file's bytes."""
+    def test_load_file_lists_functions_in_order_with_the_file_digest_as_version(self, tmp_path: Path) -> None:
         text = "from edge_agent import every\n@every(1)\ndef b(): pass\n@every(2)\ndef a(): pass\ndef c(): pass\n"
         program = self.load(tmp_path, text)
         assert list(program.functions) == ["b", "a"]
@@ -260,8 +237,7 @@ class TestLoader:
         assert program.version == self.load(tmp_path, text).version
         assert len(program.version) == 8
 
-    def test_a_file_may_import_its_neighbours(self, tmp_path: Path) -> None:
-        """As for a script, the file's own folder is on the import path; what it imports is not declared twice."""
+    def test_file_can_import_sibling_modules_without_redeclaring_their_functions(self, tmp_path: Path) -> None:
         (tmp_path / "neighbour_of_tank.py").write_text(
             "from edge_agent import every\nLEVEL = 3\n@every(1)\ndef other(): pass\n"
         )
@@ -273,33 +249,28 @@ class TestLoader:
         assert list(program.functions) == ["tank"]
         assert program.functions["tank"].call() == {"level": 3}
 
-    def test_main_is_not_run(self, tmp_path: Path) -> None:
-        """A file that is a script as well does not run its main part."""
+    def test_load_file_does_not_run_the_main_block(self, tmp_path: Path) -> None:
         text = "from edge_agent import every\n@every(1)\ndef f(): pass\nif __name__ == '__main__': raise SystemExit\n"
         assert list(self.load(tmp_path, text).functions) == ["f"]
 
-    def test_a_file_that_declares_nothing(self, tmp_path: Path) -> None:
-        """The error says what to write."""
+    def test_file_without_functions_is_rejected_with_a_hint(self, tmp_path: Path) -> None:
         with pytest.raises(RejectError, match="@every"):
             self.load(tmp_path, "def f(): pass\n")
 
-    def test_an_unknown_name(self, tmp_path: Path) -> None:
-        """A function that was removed from its file says which there are."""
+    def test_unknown_function_name_is_rejected_with_the_available_names(self, tmp_path: Path) -> None:
         program = self.load(tmp_path, "from edge_agent import every\n@every(1)\ndef f(): pass\n")
         assert program.function("")[0] == "f"
         with pytest.raises(RejectError, match="declares f"):
             program.function("g")
 
-    def test_the_built_in_function(self) -> None:
-        """`host` comes with the package and has a version too."""
+    def test_built_in_host_loads_with_a_version(self) -> None:
         program = load_builtin("host")
         assert list(program.functions) == ["host"]
         assert len(program.version) == 8
 
 
 class TestPublic:
-    def test_exported_names(self) -> None:
-        """What authors may import is sorted and complete."""
+    def test_package_exports_exactly_the_public_names(self) -> None:
         assert edge_agent.__all__ == [
             "FunctionKit",
             "Message",
@@ -313,8 +284,7 @@ class TestPublic:
         with pytest.raises(AttributeError, match="nothing_like_it"):
             _ = edge_agent.nothing_like_it
 
-    def test_a_functions_process_is_light(self) -> None:
-        """The process of a function loads neither SQLite nor MQTT nor TLS; the package alone loads no other."""
+    def test_function_process_imports_no_sqlite_mqtt_or_tls(self) -> None:
         code = (
             "import sys, edge_agent; before = set(sys.modules); assert 'msgspec' not in before, before;"
             "import edge_agent.functions.child_main;"

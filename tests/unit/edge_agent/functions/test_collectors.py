@@ -1,4 +1,4 @@
-"""What functions return for streams of their own: one value, one row, one batch at a time, and every error."""
+"""Collecting return values into batches: column types, row shapes, limits and error messages."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Row = dict[str, Any]
 
 
 def batches(*results: Any, batch_rows: int = 1000) -> list[list[Row]]:
-    """The batches of some calls' results on the stream `events`, the unfinished one last, as a reader sees them."""
+    """Return the decoded batches that the results of some calls produce on the stream `events`."""
     found = collector("door", "events", batch_rows)
     made = [batch for result in results for batch in found.add(result, TS)]
     made += found.flush()
@@ -34,14 +34,14 @@ def batches(*results: Any, batch_rows: int = 1000) -> list[list[Row]]:
 
 
 def rows(*results: Any) -> list[Row]:
-    """The rows of some calls, without the time they share."""
+    """Return the rows of some calls without their common timestamp."""
     found = [row for batch in batches(*results) for row in batch]
     assert all(row.pop("ts") == TS for row in found)
     return found
 
 
 def types(result: Any) -> dict[str, str]:
-    """Column -> type on the wire."""
+    """Return the wire type of each column."""
     made = TableCollector("door", "events", 1000)
     list(made.add(result, TS))
     (batch,) = made.flush()
@@ -49,7 +49,7 @@ def types(result: Any) -> dict[str, str]:
 
 
 def refused(*results: Any) -> str:
-    """The error of the last result; rows of the earlier ones stay as they are."""
+    """Return the error that the last result causes. The rows of earlier results must stay buffered."""
     found = collector("door", "events", 1000)
     for result in results[:-1]:
         list(found.add(result, TS))
@@ -61,7 +61,7 @@ def refused(*results: Any) -> str:
 
 
 def left_out(*results: Any) -> str:
-    """What is told of the one value that was left out of the last result."""
+    """Return the warning about the single value that was dropped from the last result."""
     found = collector("door", "events", 1000)
     for result in results[:-1]:
         list(found.add(result, TS))
@@ -115,8 +115,7 @@ class TestValues:
             (datetime(1969, 12, 31, 23, 59, 59, 999999, tzinfo=UTC), "timestamp", -1),
         ],
     )
-    def test_a_value_and_its_type(self, value: Any, type_: str, back: Any) -> None:
-        """Each kind of value has its column type, and comes back as the very value."""
+    def test_value_gets_its_column_type_and_round_trips(self, value: Any, type_: str, back: Any) -> None:
         assert types({"x": value})["x"] == type_
         (row,) = rows({"x": value})
         assert row["x"] == back
@@ -144,54 +143,48 @@ class TestValues:
             (Decimal("sNaN"), "cannot be converted to float"),
         ],
     )
-    def test_a_value_that_no_column_holds(self, value: Any, says: str) -> None:
-        """What is told names function, column and value, and what to do."""
+    def test_unsupported_value_is_dropped_with_a_warning_that_names_function_and_column(
+        self, value: Any, says: str
+    ) -> None:
         text = left_out({"good": 1}, [{"good": 2}, {"good": 3, "bad": value}])
         assert says in text
         assert "column 'bad' of function door" in text
 
-    def test_a_text_over_its_limit(self) -> None:
-        """64 KiB of text is the most; the error has both numbers."""
+    def test_string_over_64_kib_is_dropped_with_size_and_limit(self) -> None:
         assert rows({"x": "a" * limits.STRING_BYTES_MAX})
         assert "65537 exceeds its limit of 65536" in left_out({"x": "a" * (limits.STRING_BYTES_MAX + 1)})
 
 
 class TestRows:
     @pytest.mark.parametrize("nothing", [None, [], {}, (), iter(())])
-    def test_nothing(self, nothing: Any) -> None:
-        """A function that has nothing to say makes no batch."""
+    def test_empty_result_produces_no_batch(self, nothing: Any) -> None:
         assert batches(nothing) == []
 
-    def test_shapes(self) -> None:
-        """A mapping, a dataclass, a named tuple are one row; lists, tuples and generators of them are rows."""
+    def test_mappings_dataclasses_named_tuples_and_iterables_of_them_are_rows(self) -> None:
         row = {"level": 1.0, "note": "a"}
         many: list[Any] = [row, [row], (row,), (each for each in [row]), Pair(1.0, "a"), [Pair(1.0, "a")]]
         assert rows(*many) == [row] * len(many)
         assert rows(Door("front", 1)) == [{"name": "front", "angle": 1.0}]
 
     @pytest.mark.parametrize("wrong", [5, 1.5, "text", b"bytes", [1], [("a", 1)], [None], Door, object()])
-    def test_other_shapes_are_errors(self, wrong: Any) -> None:
-        """What is no row is refused, and the error names function and stream."""
+    def test_result_of_the_wrong_shape_is_rejected_with_function_and_stream(self, wrong: Any) -> None:
         text = refused(wrong)
         assert "function door" in text
         assert "stream events" in text
 
-    def test_absent_and_null(self) -> None:
-        """A column that a row has not, or has as None, is null there; one of nothing but None comes with a value."""
+    def test_missing_or_none_values_are_null_and_all_null_columns_are_omitted(self) -> None:
         assert rows([{"a": 1}, {"b": "x"}, {"a": None, "b": None, "c": None}]) == [
             {"a": 1, "b": None}, {"a": None, "b": "x"}, {"a": None, "b": None},
         ]  # fmt: skip
         assert batches({"a": None}) == [[{"ts": TS}]]
 
-    def test_times_of_their_own(self) -> None:
-        """`ts` is microseconds or an aware datetime; None and none are the time of the call."""
+    def test_ts_column_sets_the_row_time_and_defaults_to_the_call_time(self) -> None:
         at = datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC)
         found = batches([{"ts": TS + 5, "a": 1}, {"ts": at, "a": 2}, {"ts": None, "a": 3}, {"a": 4}])
         assert [row["ts"] for row in found[0]] == [TS + 5, 1_000_000, TS, TS]
 
     @pytest.mark.parametrize("ts", ["now", True, 1 << 70, float("nan"), [], datetime(2025, 1, 1)])  # noqa: DTZ001 - naive on purpose
-    def test_a_time_that_is_none(self, ts: Any) -> None:
-        """Nobody knows when anything else was: the row is left out, and the column named."""
+    def test_row_with_an_invalid_ts_is_dropped(self, ts: Any) -> None:
         assert "column 'ts' of function door" in left_out({"ts": ts, "a": 1})
 
     @pytest.mark.parametrize(
@@ -209,29 +202,24 @@ class TestRows:
             "Device",
         ],
     )
-    def test_reserved_names(self, name: str) -> None:
-        """Where a row comes from is not the function's to say."""
+    def test_reserved_column_name_is_dropped(self, name: str) -> None:
         assert "is reserved" in left_out({name: 1})
 
     @pytest.mark.parametrize("name", ["", 5, None, "x" * 129, "\ud800", "a\0b", "TS"])
-    def test_names_that_no_column_can_have(self, name: Any) -> None:
-        """Text of 1 to 128 characters, UTF-8."""
+    def test_invalid_column_name_is_dropped(self, name: Any) -> None:
         assert "column name" in left_out({name: 1})
 
-    def test_names_that_differ_in_case_only(self) -> None:
-        """Tables do not tell them apart."""
+    def test_column_name_that_differs_only_in_case_is_dropped(self) -> None:
         assert "only in case" in left_out({"Temp": 1}, {"temp": 1})
 
 
 class TestTypes:
-    def test_integers_that_meet_a_float(self) -> None:
-        """A column of integers becomes one of floats, in the same batch where that is exact."""
+    def test_integer_column_widens_to_float_within_a_batch(self) -> None:
         found = batches({"a": 1}, {"a": None}, {"a": 0.5}, {"a": 2})
         assert [[row["a"] for row in batch] for batch in found] == [[1.0, None, 0.5, 2.0]]
         assert all(type(row["a"]) is float for row in found[0] if row["a"] is not None)
 
-    def test_integers_that_no_float_is(self) -> None:
-        """Where it is not exact the earlier rows go as the integers they are, and a later one is an error."""
+    def test_inexact_widening_splits_the_batch_and_drops_later_inexact_integers(self) -> None:
         large = (1 << 53) + 1
         found = batches({"a": large}, {"a": 0.5})
         assert [[row["a"] for row in batch] for batch in found] == [[large], [0.5]]
@@ -240,21 +228,18 @@ class TestTypes:
     @pytest.mark.parametrize(
         ("first", "second"), [(1, "x"), ("x", 1), (1, True), (True, 1), (1.5, True), ("x", None), (1.5, "x")]
     )
-    def test_mixtures_are_errors(self, first: Any, second: Any) -> None:
-        """One type a column; null goes with all of them."""
+    def test_value_of_a_second_type_is_dropped_but_null_is_allowed(self, first: Any, second: Any) -> None:
         if second is None:
             assert len(rows({"a": first}, {"a": second})) == 2
         else:
             assert "one type per column" in left_out({"a": first}, {"a": second})
 
-    def test_annotations_decide(self) -> None:
-        """An int in a float field travels as float64; text in it is an error that says so."""
+    def test_annotation_fixes_the_column_type(self) -> None:
         assert types(Door("front", 90)) == {"ts": "timestamp", "name": "dictionary", "angle": "float64"}
         assert "by its annotation" in left_out(Door("front", "wide"))  # type: ignore[arg-type]
         assert "by its annotation" in left_out(Door("front", 1.0, opened=0.5))  # type: ignore[arg-type]
 
-    def test_a_refused_call_leaves_no_type_behind(self) -> None:
-        """The type of a column that came with a refused call is not remembered."""
+    def test_rejected_call_does_not_record_column_types(self) -> None:
         made = TableCollector("door", "events", 1000)
         with pytest.raises(RejectError):
             made.add([{"new": "text"}, 5], TS)
@@ -263,20 +248,17 @@ class TestTypes:
 
 
 class TestBounds:
-    def test_a_batch_is_cut_by_rows_and_bytes(self) -> None:
-        """At batch_rows rows, and when its texts grow large: each batch fits its message uncompressed."""
+    def test_batch_is_split_at_the_row_and_byte_limits(self) -> None:
         assert [len(batch) for batch in batches([{"a": i} for i in range(5)], batch_rows=2)] == [2, 2, 1]
         made = TableCollector("door", "events", 16_384)
         found = list(made.add(({"a": f"{i}{'x' * 1000}"} for i in range(1000)), TS))
         assert len(found) > 2
         assert max(len(batch.body) for batch in found) < BATCH_BYTES + ROW_BYTES_MAX
 
-    def test_a_row_over_its_limit(self) -> None:
-        """A row that could not go alone is left out, and told with both numbers."""
+    def test_oversized_row_is_dropped_with_size_and_limit(self) -> None:
         assert "exceeds its limit of 131072" in left_out([{f"c{i}": "x" * 50_000 for i in range(3)}, {"c0": "x"}])
 
-    def test_columns(self) -> None:
-        """254 columns beside ts go; a row with more is left out, more in one batch are two batches."""
+    def test_more_than_254_columns_drop_a_row_or_split_a_batch(self) -> None:
         assert len(rows({f"c{i}": i for i in range(254)})[0]) == 254
         assert "exceeds its limit of 254" in left_out({f"c{i}": i for i in range(255)})
         found = batches({f"c{i}": 1 for i in range(200)}, {f"d{i}": 1 for i in range(200)})
@@ -285,8 +267,7 @@ class TestBounds:
             *({f"c{n}_{i}": 1 for i in range(205)} for n in range(4)), {f"d{i}": 1 for i in range(205)}
         )
 
-    def test_a_generator_without_end(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """A call has so many rows and no more, whatever it yields."""
+    def test_endless_generator_is_rejected_at_the_row_limit(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("edge_agent.functions.table_collector.CALL_ROWS_MAX", 100)
         monkeypatch.setattr("edge_agent.functions.readings_collector.CALL_ROWS_MAX", 100)
 
@@ -301,23 +282,20 @@ class TestBounds:
 
 class TestReadings:
     def readings(self, result: Any) -> list[tuple[str, float]]:
-        """Name and value of each row of a function `tank` on the default stream."""
+        """Return the (name, value) rows that a function `tank` writes to the default stream."""
         made = collector("tank", "readings", 1000)
         found = [*made.add(result, TS), *made.flush()]
         return [(row["name"], row["value"]) for batch in found for row in rows_of_body(batch.body, batch.rows)]
 
     @pytest.mark.parametrize("number", [5, 5.0, np.int32(5), np.float32(5), Decimal(5), Fraction(5)])
-    def test_a_number_is_named_after_its_function(self, number: Any) -> None:
-        """One value needs no name."""
+    def test_single_number_is_named_after_its_function(self, number: Any) -> None:
         assert self.readings(number) == [("tank", 5.0)]
 
-    def test_booleans_are_one_and_zero(self) -> None:
-        """Numpy's too."""
+    def test_python_and_numpy_booleans_become_one_and_zero(self) -> None:
         assert self.readings(True) == [("tank", 1.0)]
         assert self.readings({"a": np.bool_(False)}) == [("a", 0.0)]
 
-    def test_a_dataclass_is_a_mapping(self) -> None:
-        """Its fields are the names."""
+    def test_dataclass_fields_become_reading_names(self) -> None:
 
         @dataclass
         class Room:
@@ -326,21 +304,18 @@ class TestReadings:
 
         assert self.readings(Room(21.5, 3)) == [("temperature", 21.5), ("people", 3.0)]
 
-    def test_times_may_be_datetimes(self) -> None:
-        """A triple's time is microseconds or an aware datetime."""
+    def test_aware_datetime_is_accepted_as_a_timestamp(self) -> None:
         made = collector("tank", "readings", 1000)
         list(made.add([(datetime(1970, 1, 1, 0, 0, 2, tzinfo=UTC), "a", 1)], TS))
         (batch,) = made.flush()
         assert rows_of_body(batch.body, batch.rows)[0]["ts"] == 2_000_000
 
     @pytest.mark.parametrize("wrong", [[{"a": 1}], b"raw", [1]])
-    def test_what_is_no_reading_says_where_it_belongs(self, wrong: Any) -> None:
-        """The error names the function and proposes a stream of its own."""
+    def test_non_reading_result_is_rejected_with_a_suggested_stream(self, wrong: Any) -> None:
         with pytest.raises(RejectError, match=r"function tank a stream of its own.*stream='tank_rows'"):
             self.readings(wrong)
 
-    def test_an_own_mapping_type(self) -> None:
-        """Any Mapping will do."""
+    def test_custom_mapping_type_is_accepted(self) -> None:
 
         class Lazy(Mapping[str, float]):
             def __getitem__(self, key: str) -> float:

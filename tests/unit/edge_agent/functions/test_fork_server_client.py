@@ -1,4 +1,4 @@
-"""The warm parent: forks processes that behave as ones started afresh, and dies with the agent, and they with it."""
+"""The fork server: forked processes behave like spawned ones, and none outlives the agent."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ import psutil
 import pytest
 
 from edge_agent.functions import fork_server_client as warm_module
-from edge_agent.functions import supervisor as supervisor_module
 from edge_agent.functions.fork_server_client import WarmParent
 from edge_agent.functions.ipc_messages import Batch
 from edge_agent.functions.supervisor import Source, Supervisor, Token
@@ -33,14 +32,14 @@ def tank():
 
 @pytest.fixture
 def warm() -> Iterator[WarmParent]:
-    """A warm parent, closed after the test."""
+    """A fork server client that is closed after the test."""
     found = WarmParent()
     yield found
     found.close()
 
 
 def supervised(warm: WarmParent, *paths: Path) -> tuple[Supervisor, list[Batch]]:
-    """A supervisor that starts its functions through the warm parent; the batches that came."""
+    """Create a supervisor that uses the fork server, together with a list of the batches that it receives."""
     batches: list[Batch] = []
 
     def submit(token: Token, _function: str, _version: bytes, batch: Batch) -> None:
@@ -59,7 +58,7 @@ def supervised(warm: WarmParent, *paths: Path) -> tuple[Supervisor, list[Batch]]
 
 
 def alive(pid: int) -> bool:
-    """Whether a process runs; a zombie does not."""
+    """Return True if the process is running and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except (FileNotFoundError, ProcessLookupError):
@@ -67,7 +66,6 @@ def alive(pid: int) -> bool:
 
 
 def poll_until(supervisor: Supervisor, condition: object, timeout_s: float = DEADLINE_S) -> None:
-    """Poll until the condition holds."""
 
     def holds() -> bool:
         supervisor.poll(0.05)
@@ -76,8 +74,7 @@ def poll_until(supervisor: Supervisor, condition: object, timeout_s: float = DEA
     until(holds, timeout_s)
 
 
-def test_functions_run_and_stop(tmp_path: Path, warm: WarmParent) -> None:
-    """Two functions are children of one warm parent in sessions of their own; they send rows and end when asked."""
+def test_forked_functions_run_in_their_own_sessions_and_stop_on_request(tmp_path: Path, warm: WarmParent) -> None:
     for name in ("one", "two"):
         (tmp_path / f"{name}.py").write_text(TANK.replace("tank", name))
     supervisor, batches = supervised(warm, tmp_path / "one.py", tmp_path / "two.py")
@@ -92,8 +89,7 @@ def test_functions_run_and_stop(tmp_path: Path, warm: WarmParent) -> None:
     supervisor.close()
 
 
-def test_exit_statuses(tmp_path: Path, warm: WarmParent) -> None:
-    """What a process ended with is reported: its own status, or the signal."""
+def test_wait_returns_the_exit_status_or_the_signal(tmp_path: Path, warm: WarmParent) -> None:
     process, connection = warm.start()
     connection.close()
     assert process.wait() == 0
@@ -104,8 +100,7 @@ def test_exit_statuses(tmp_path: Path, warm: WarmParent) -> None:
     process.kill_group()  # of a process that is no more: nothing happens
 
 
-def test_the_group_is_killed(tmp_path: Path, warm: WarmParent) -> None:
-    """What a function has started ends with it."""
+def test_kill_group_also_kills_a_functions_subprocesses(tmp_path: Path, warm: WarmParent) -> None:
     (tmp_path / "parent.py").write_text(
         "import subprocess\nfrom edge_agent import every\n@every(100)\ndef parent():\n"
         "    child = subprocess.Popen(['sleep', '100'])\n"
@@ -120,8 +115,7 @@ def test_the_group_is_killed(tmp_path: Path, warm: WarmParent) -> None:
     supervisor.close()
 
 
-def test_the_warm_parent_is_killed(tmp_path: Path, warm: WarmParent) -> None:
-    """kill -9 of the warm parent ends its children; they are started again through a new one, and rows come again."""
+def test_functions_restart_through_a_new_fork_server_after_it_is_killed(tmp_path: Path, warm: WarmParent) -> None:
     (tmp_path / "tank.py").write_text(TANK)
     supervisor, batches = supervised(warm, tmp_path / "tank.py")
     poll_until(supervisor, lambda: batches)
@@ -137,8 +131,7 @@ def test_the_warm_parent_is_killed(tmp_path: Path, warm: WarmParent) -> None:
     supervisor.close()
 
 
-def test_a_warm_parent_that_hangs(warm: WarmParent, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that does not answer in time is ended, and replaced."""
+def test_unresponsive_fork_server_is_killed_and_replaced(warm: WarmParent, monkeypatch: pytest.MonkeyPatch) -> None:
     process, connection = warm.start()
     first = warm.pid
     os.kill(first, signal.SIGSTOP)
@@ -154,8 +147,7 @@ def test_a_warm_parent_that_hangs(warm: WarmParent, monkeypatch: pytest.MonkeyPa
     other_connection.close()
 
 
-def test_without_pidfd(warm: WarmParent, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a kernel or a Python without it, each process is started afresh."""
+def test_processes_are_spawned_directly_without_pidfd(warm: WarmParent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(warm_module.os, "pidfd_open")
     process, connection = warm.start()
     assert warm.pid == 0
@@ -163,8 +155,7 @@ def test_without_pidfd(warm: WarmParent, monkeypatch: pytest.MonkeyPatch) -> Non
     assert process.wait() == 0
 
 
-def test_nothing_outlives_the_agent(tmp_path: Path) -> None:
-    """kill -9 of the agent ends the warm parent and a function that is busy for ever."""
+def test_killing_the_agent_kills_the_fork_server_and_busy_functions(tmp_path: Path) -> None:
     (tmp_path / "busy.py").write_text(
         f"import os\nfrom edge_agent import every\n@every(100)\ndef busy():\n"
         f"    open({str(tmp_path / 'pids')!r}, 'w').write(f'{{os.getppid()}} {{os.getpid()}} ')\n    while True: pass\n"
@@ -184,7 +175,7 @@ def test_nothing_outlives_the_agent(tmp_path: Path) -> None:
     until(lambda: not any(alive(pid) for pid in pids), what="the end of both")
 
 
-def test_every_start_is_a_fork_of_the_same_warm_parent(warm: WarmParent, record_property) -> None:
+def test_every_start_forks_from_the_same_fork_server(warm: WarmParent, record_property) -> None:
     started = [warm.start()]
     parent = warm.pid
     times = []
@@ -200,8 +191,8 @@ def test_every_start_is_a_fork_of_the_same_warm_parent(warm: WarmParent, record_
     record_property("function start, median, ms", 1000 * sorted(times)[5])
 
 
-def test_a_further_function_is_small(tmp_path: Path, warm: WarmParent) -> None:
-    """Each further function process has about 2 MB of its own (2.0 to 2.15), where one started afresh has 10."""
+def test_each_additional_function_uses_about_2_mb_of_private_memory(tmp_path: Path, warm: WarmParent) -> None:
+    """The measured range is 2.0 to 2.15 MB, against 10 MB for a new interpreter."""
     for name in ("one", "two", "three"):
         (tmp_path / f"{name}.py").write_text(TANK.replace("tank", name))
     supervisor, batches = supervised(warm, *(tmp_path / f"{name}.py" for name in ("one", "two", "three")))
@@ -212,9 +203,10 @@ def test_a_further_function_is_small(tmp_path: Path, warm: WarmParent) -> None:
     assert (int(fields["Private_Clean"]) + int(fields["Private_Dirty"])) * 1024 < 2_300_000
 
 
-def test_a_file_that_never_ends_loading(tmp_path: Path, warm: WarmParent, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A file that serves or loops when it is imported is ended after LOAD_PATIENCE_S, and told so."""
-    monkeypatch.setattr(supervisor_module, "LOAD_PATIENCE_S", 0.5)
+def test_file_that_never_finishes_loading_is_killed_with_a_hint(
+    tmp_path: Path, warm: WarmParent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("edge_agent.functions.supervisor.LOAD_PATIENCE_S", 0.5)
     (tmp_path / "loop.py").write_text("while True:\n    pass\n")
     supervisor, _ = supervised(warm, tmp_path / "loop.py")
     poll_until(supervisor, lambda: "did not finish loading" in supervisor.states()[0]["last_error"])

@@ -1,4 +1,4 @@
-"""The built-in function: parsers of /proc and /sys, on texts of several machines and without any."""
+"""The built-in function `host` and its parsers for /proc and /sys."""
 
 from __future__ import annotations
 
@@ -41,57 +41,50 @@ wlan0:5550000    7300    0    0    0     0          0         0  812345    4300 
 
 
 class TestParsers:
-    def test_cpu(self) -> None:
-        """Busy is everything but idle and waiting for disks; a percentage needs two readings."""
+    def test_cpu_percent_needs_two_samples_and_counts_iowait_as_idle(self) -> None:
         before, now = host.cpu_times(STAT), host.cpu_times(STAT_LATER)
         assert set(before) == {"cpu", "cpu0", "cpu1"}
         assert host.cpu_percent({}, before) == {}
         assert host.cpu_percent(before, now) == {"cpu_percent": 50.0, "cpu0_percent": 50.0, "cpu1_percent": 50.0}
 
-    def test_an_old_kernel_counts_fewer_things(self) -> None:
-        """Four numbers a processor are enough."""
+    def test_cpu_times_accept_the_four_fields_of_old_kernels(self) -> None:
         assert host.cpu_times("cpu 1 2 3 4\n") == {"cpu": (6.0, 10.0)}
 
-    def test_loads(self) -> None:
-        """Three averages, and the number of threads."""
+    def test_loadavg_gives_three_averages_and_the_thread_count(self) -> None:
         assert host.loads("0.31 0.25 0.20 2/345 6789\n") == {
             "load_1m": 0.31, "load_5m": 0.25, "load_15m": 0.20, "threads": 345.0,
         }  # fmt: skip
 
-    def test_memory_of_a_raspberry_pi(self) -> None:
-        """KiB become bytes; used is what is not available."""
+    def test_meminfo_is_converted_to_available_and_used_bytes(self) -> None:
         assert host.memory(MEMINFO_PI) == {
             "memory_available_bytes": 700_000 * 1024.0,
             "memory_used_bytes": 248_312 * 1024.0,
             "swap_used_bytes": 256 * 1024.0,
         }
 
-    def test_memory_without_swap(self) -> None:
-        """A machine without swap has no row for it."""
+    def test_meminfo_without_swap_gives_no_swap_reading(self) -> None:
         assert "swap_used_bytes" not in host.memory("MemTotal: 10 kB\nMemAvailable: 5 kB\nSwapTotal: 0 kB\n")
 
-    def test_disks_of_a_raspberry_pi(self) -> None:
-        """Whole disks only, in sectors of 512 bytes."""
+    def test_diskstats_count_whole_disks_in_512_byte_sectors(self) -> None:
         assert host.disk_bytes(DISKSTATS_PI, {"mmcblk0"}) == {
             "disk_mmcblk0_read_bytes_per_s": 1_022_402 * 512.0,
             "disk_mmcblk0_written_bytes_per_s": 141_960 * 512.0,
         }
 
-    def test_network(self) -> None:
-        """Every interface but the loopback, also where the colon touches the number."""
+    def test_net_dev_counts_every_interface_except_loopback(self) -> None:
         assert host.network_bytes(NET_DEV) == {
             "network_wlan0_received_bytes_per_s": 5_550_000.0,
             "network_wlan0_sent_bytes_per_s": 812_345.0,
         }
 
-    def test_rates(self) -> None:
-        """Growth a second; nothing for a counter that is new, went back, or has no time between."""
+    def test_rates_omit_new_or_reset_counters_and_zero_intervals(self) -> None:
         assert host.rates({"a": 10.0, "b": 10.0}, {"a": 30.0, "b": 5.0, "c": 1.0}, 2.0) == {"a": 10.0}
         assert host.rates({"a": 10.0}, {"a": 30.0}, 0.0) == {}
 
     @pytest.mark.parametrize(("text", "degrees"), [("48312\n", 48.312), ("-5000", -5.0), ("", None), ("x", None)])
-    def test_temperature(self, text: str, degrees: float | None) -> None:
-        """Millidegrees; a sensor that fails gives none."""
+    def test_temperature_converts_millidegrees_and_ignores_faulty_sensors(
+        self, text: str, degrees: float | None
+    ) -> None:
         assert host.temperature(text) == degrees
 
     @pytest.mark.parametrize(
@@ -99,15 +92,14 @@ class TestParsers:
         [host.cpu_times, host.loads, host.memory, host.network_bytes, lambda text: host.disk_bytes(text, {"a"})],
     )
     @pytest.mark.parametrize("text", ["", "\n", "nonsense", "cpu\nMem:\n a\nb:"])
-    def test_nonsense_gives_nothing(self, parse: object, text: str) -> None:
-        """A file that is empty or otherwise than expected gives no rows, and no error."""
+    def test_parsers_return_nothing_for_empty_or_malformed_files(self, parse: object, text: str) -> None:
         assert parse(text) == {}  # type: ignore[operator]
 
 
 class TestHost:
     @staticmethod
     def pi(root: Path) -> Path:
-        """A Raspberry Pi's files."""
+        """Create the /proc and /sys files of a Raspberry Pi."""
         for name, text in {
             "proc/stat": STAT, "proc/meminfo": MEMINFO_PI, "proc/diskstats": DISKSTATS_PI, "proc/net/dev": NET_DEV,
             "proc/loadavg": "0.1 0.2 0.3 1/100 5\n", "proc/uptime": "3600.25 7000.00\n",
@@ -119,8 +111,7 @@ class TestHost:
             (root / name).mkdir(parents=True)
         return root
 
-    def test_a_raspberry_pi(self, tmp_path: Path) -> None:
-        """The first reading has what needs no second; the second has rates and percentages too."""
+    def test_raspberry_pi_gives_gauges_first_and_rates_from_the_second_sample(self, tmp_path: Path) -> None:
         times = iter([10.0, 12.0])
         found = host.Host(self.pi(tmp_path), lambda: next(times))
         first = found.values()
@@ -136,13 +127,11 @@ class TestHost:
         assert second["disk_mmcblk0_read_bytes_per_s"] == 0.0
         assert not any("loop0" in name for name in second)
 
-    def test_a_machine_without_any_of_it(self, tmp_path: Path) -> None:
-        """Where /proc and /sys are missing there is still the disk, and no error."""
+    def test_machine_without_proc_and_sys_reports_only_disk_usage(self, tmp_path: Path) -> None:
         found = host.Host(tmp_path, lambda: 0.0)
         assert set(found.values()) == {"disk_free_bytes", "disk_used_bytes", "disk_used_percent"}
 
-    def test_this_machine(self) -> None:
-        """On the machine the tests run on, the function returns what the system says."""
+    def test_host_returns_plausible_values_on_this_machine(self) -> None:
         values = host.host()
         assert 0 < values["uptime_s"] <= time.clock_gettime(time.CLOCK_BOOTTIME)
         assert 0 < values["memory_used_bytes"] < os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")

@@ -1,4 +1,4 @@
-"""The middleware around WSGI apps: what passes, what an exception becomes, and what the log gets."""
+"""The WSGI error middleware: which responses pass through, what an exception becomes, and what is logged."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ HTML = [("Content-Type", "text/html; charset=utf-8")]
 
 
 class Caller:
-    """Calls an app through the middleware as a server does."""
+    """Calls an app through the middleware, as a WSGI server would."""
 
     def __init__(self, app: Any) -> None:
         self.counts = Counts()
@@ -28,7 +28,7 @@ class Caller:
         self.closed = False
 
     def get(self, method: str = "GET", **environ: Any) -> tuple[int, dict[str, str], bytes]:
-        """(status, headers, body)."""
+        """Return the status, headers and body of a request."""
         started: list[tuple[str, list[tuple[str, str]]]] = []
 
         def start_response(status: str, headers: list[tuple[str, str]], _exc_info: Any = None) -> Any:
@@ -44,7 +44,7 @@ class Caller:
 
 
 def answering(status: str, headers: list[tuple[str, str]], *chunks: bytes) -> Any:
-    """An app that always answers the same."""
+    """Return an app with a fixed response."""
 
     def app(_environ: Any, start_response: Any) -> list[bytes]:
         start_response(status, headers)
@@ -54,12 +54,12 @@ def answering(status: str, headers: list[tuple[str, str]], *chunks: bytes) -> An
 
 
 def failing(_environ: Any, _start_response: Any) -> list[bytes]:
-    """Always raises."""
+    """A WSGI app that always raises."""
     raise RuntimeError("no sensor")
 
 
-def test_good_answers_pass() -> None:
-    """Status, headers and chunks are the app's, and a list stays a list, so that the server knows its length."""
+def test_successful_response_passes_unchanged_and_a_list_stays_a_list() -> None:
+    """The server can compute Content-Length only for a list."""
     caller = Caller(answering("200 OK", HTML, b"<p>", b"hello"))
     assert caller.get() == (200, {"content-type": HTML[0][1]}, b"<p>hello")
     found = caller.app({"REQUEST_METHOD": "GET"}, lambda *_: None)
@@ -77,8 +77,7 @@ def test_good_answers_pass() -> None:
         ("403 FORBIDDEN", "text/html", ()),
     ],
 )
-def test_its_own_errors_pass(status: str, kind: str, chunks: tuple[bytes, ...]) -> None:
-    """Status, headers and body of an error that the app answers itself are not touched, as a list or as a stream."""
+def test_error_response_from_the_app_passes_unchanged(status: str, kind: str, chunks: tuple[bytes, ...]) -> None:
     headers = [("Content-Type", kind), ("Allow", "GET")]
     expected = (int(status[:3]), {"content-type": kind, "allow": "GET"}, b"".join(chunks))
     caller = Caller(answering(status, headers, *chunks))
@@ -87,8 +86,7 @@ def test_its_own_errors_pass(status: str, kind: str, chunks: tuple[bytes, ...]) 
     assert (caller.counts.errors_4xx, caller.counts.errors_5xx) == (int(status[0] == "4"), int(status[0] == "5"))
 
 
-def test_an_exception_is_an_id(caplog: pytest.LogCaptureFixture) -> None:
-    """The caller gets an id, the log the traceback with it, the agent the place."""
+def test_exception_gives_500_with_an_id_that_appears_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
 
     def app(_environ: Any, _start_response: Any) -> list[bytes]:
         raise RuntimeError("secret")
@@ -103,8 +101,7 @@ def test_an_exception_is_an_id(caplog: pytest.LogCaptureFixture) -> None:
     assert __file__ in caller.told[0][1]
 
 
-def test_many_exceptions_are_few_tracebacks(caplog: pytest.LogCaptureFixture) -> None:
-    """One traceback a second, one line for each of the others."""
+def test_repeated_exceptions_log_one_traceback_per_second(caplog: pytest.LogCaptureFixture) -> None:
     caller = Caller(failing)
     with caplog.at_level(logging.ERROR):
         for _ in range(50):
@@ -113,8 +110,7 @@ def test_many_exceptions_are_few_tracebacks(caplog: pytest.LogCaptureFixture) ->
     assert sum(record.exc_info is not None for record in caplog.records) <= 2
 
 
-def test_an_exception_before_the_first_byte() -> None:
-    """A generator that fails before it has said anything is answered like any other."""
+def test_exception_before_the_first_byte_gives_500() -> None:
 
     def app(_environ: Any, start_response: Any) -> Iterator[bytes]:
         start_response("200 OK", [])
@@ -124,8 +120,7 @@ def test_an_exception_before_the_first_byte() -> None:
     assert Caller(app).get()[0] == 500
 
 
-def test_an_exception_after_the_first_byte_cuts_the_answer() -> None:
-    """What is sent is sent: the exception goes to the server, which closes the connection."""
+def test_exception_after_the_first_byte_propagates_to_the_server() -> None:
 
     def app(_environ: Any, start_response: Any) -> Iterator[bytes]:
         start_response("200 OK", [])
@@ -139,15 +134,13 @@ def test_an_exception_after_the_first_byte_cuts_the_answer() -> None:
     assert caller.counts.running == {}
 
 
-def test_an_app_that_breaks_the_protocol() -> None:
-    """No start_response, or a body before it, is the app's mistake."""
+def test_app_that_violates_the_wsgi_protocol_gives_500() -> None:
     assert Caller(lambda _environ, _start_response: [b"x"]).get()[0] == 500
     assert Caller(lambda _environ, _start_response: []).get()[0] == 500
     assert Caller(lambda _environ, _start_response: None).get()[0] == 500
 
 
-def test_the_old_write_callable() -> None:
-    """Bytes written by what start_response returns come first."""
+def test_bytes_from_the_write_callable_precede_the_body() -> None:
 
     def app(_environ: Any, start_response: Any) -> list[bytes]:
         start_response("200 OK", [])(b"one ")
@@ -156,8 +149,7 @@ def test_the_old_write_callable() -> None:
     assert Caller(app).get()[2] == b"one two"
 
 
-def test_the_answer_is_closed() -> None:
-    """`close` of what the app returned is called once, also after a failure."""
+def test_response_iterable_is_closed_once_even_after_a_failure() -> None:
     closed = []
 
     class Answer:
@@ -175,8 +167,7 @@ def test_the_answer_is_closed() -> None:
     assert closed == [1]
 
 
-def test_lines_of_the_log_cannot_be_forged(caplog: pytest.LogCaptureFixture) -> None:
-    """A path with a line break stays on its line."""
+def test_newline_in_the_path_cannot_forge_a_log_line(caplog: pytest.LogCaptureFixture) -> None:
     Caller(failing).get(PATH_INFO="/x\nERROR forged")
     assert "\nERROR forged" not in caplog.text
 
@@ -192,8 +183,9 @@ class TestFlask:
         return app
 
     @pytest.mark.parametrize("debug", [False, True])
-    def test_an_exception_of_a_view(self, app: Flask, caplog: pytest.LogCaptureFixture, debug: bool) -> None:
-        """Flask's page for it gives way to the id, other headers stay, and the log has one traceback, with the id."""
+    def test_view_exception_replaces_flasks_page_with_json_and_logs_one_traceback(
+        self, app: Flask, caplog: pytest.LogCaptureFixture, debug: bool
+    ) -> None:
         app.debug = debug
         app.after_request(lambda response: (response.headers.add("X-Own", "1"), response)[1])
         caller = Caller(app)
@@ -212,15 +204,15 @@ class TestFlask:
         assert (status, headers["content-type"], body) == (500, "application/json", b"")
 
     @pytest.mark.parametrize("answer", [({"mine": True}, 503), ("<title>500 Internal Server Error</title>Sorry", 500)])
-    def test_its_own_handler(self, app: Flask, caplog: pytest.LogCaptureFixture, answer: tuple[Any, int]) -> None:
-        """What the app's error handler makes of an exception passes; the log has the traceback."""
+    def test_response_from_the_apps_error_handler_passes_and_the_traceback_is_logged(
+        self, app: Flask, caplog: pytest.LogCaptureFixture, answer: tuple[Any, int]
+    ) -> None:
         app.register_error_handler(500, lambda _error: answer)
         status, _, body = Caller(app).get(**self.ENVIRON)
         assert (status, json.loads(body) if status == 503 else body.decode()) == answer[::-1]
         assert caplog.text.count("Traceback") == 1
 
-    def test_abort(self, app: Flask) -> None:
-        """A 500 that the app answers without an exception is Flask's page, as it is."""
+    def test_abort_500_keeps_flasks_page(self, app: Flask) -> None:
         app.add_url_rule("/abort", view_func=lambda: abort(500))
         status, headers, body = Caller(app).get(**self.ENVIRON, PATH_INFO="/abort")
         assert (status, headers["content-type"]) == (500, "text/html; charset=utf-8")
@@ -228,5 +220,5 @@ class TestFlask:
 
 
 def failing_view() -> str:
-    """Raises inside of Flask."""
+    """A Flask view that always raises."""
     raise RuntimeError("inside")

@@ -1,4 +1,4 @@
-"""The agent's listening sockets: which port each app gets, and what is said when it cannot be had."""
+"""The agent's listening sockets: port assignment, errors and warnings."""
 
 from __future__ import annotations
 
@@ -15,21 +15,18 @@ from edgewater_server.status.data_directory import any_free_ports
 
 
 class TestListening:
-    def test_a_busy_port_is_named(self) -> None:
-        """The error names host, port and setting."""
+    def test_busy_port_error_names_host_port_and_setting(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = other.getsockname()[1]
             with pytest.raises(StopError, match=f"127.0.0.1 port {port}.*http_port"):
                 listening_socket("127.0.0.1", port)
 
     @pytest.mark.parametrize("host", ["no.such.host.invalid", "192.0.2.1"])
-    def test_hosts(self, host: str) -> None:
-        """A host that is no address of this machine is an error that names it."""
+    def test_host_that_is_not_local_is_rejected_by_name(self, host: str) -> None:
         with pytest.raises(StopError, match=host):
             listening_socket(host, 0)
 
-    def test_url(self) -> None:
-        """Host and port; IPv6 addresses are written in brackets."""
+    def test_socket_url_has_host_and_port_with_brackets_for_ipv6(self) -> None:
         in_brackets = SimpleNamespace(getsockname=lambda: ("::1", 8080, 0, 0))  # not every machine has IPv6
         assert url_of(in_brackets) == "http://[::1]:8080"  # type: ignore[arg-type]  # all that it asks for
         with listening_socket("127.0.0.1", 0) as listening:
@@ -37,8 +34,7 @@ class TestListening:
 
 
 class TestPorts:
-    def test_ports_follow_the_files_whichever_loads_first(self, tmp_path: Path) -> None:
-        """The first file that may have an app has http_port, the next one the port after it; a socket is kept."""
+    def test_ports_follow_the_file_order_regardless_of_load_order(self, tmp_path: Path) -> None:
         for name, text in (("one", "app = Flask(__name__)"), ("two", "x = 1"), ("three", "application = make()")):
             (tmp_path / f"{name}.py").write_text(text)
         paths = [str(tmp_path / f"{name}.py") for name in ("one", "two", "three")]
@@ -58,15 +54,13 @@ class TestPorts:
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", port))
 
-    def test_no_port_is_left(self) -> None:
-        """Beyond 65535 there is none."""
+    def test_port_above_65535_is_rejected(self) -> None:
         ports = HttpPorts(HttpSettings(port=65_535), [])
         ports._expected.append("first.py")
         with pytest.raises(SettingsError, match="65535"):
             ports.open("second", "second.py")
 
-    def test_other_machines_are_warned_of(self, caplog: pytest.LogCaptureFixture) -> None:
-        """Beyond loopback the log says that nobody is asked who they are."""
+    def test_non_loopback_host_logs_a_warning_about_authentication(self, caplog: pytest.LogCaptureFixture) -> None:
         with caplog.at_level(logging.INFO):
             ports = HttpPorts(HttpSettings("127.0.0.1", 0), [])
             ports.open("app", "app.py")
@@ -89,8 +83,9 @@ class TestPorts:
             ("", False),
         ],
     )
-    def test_which_files_may_have_an_app(self, tmp_path: Path, text: str, may: bool) -> None:
-        """Those that give the name app or application to something in their first column."""
+    def test_may_have_app_detects_top_level_names_app_and_application(
+        self, tmp_path: Path, text: str, may: bool
+    ) -> None:
         (tmp_path / "file.py").write_text(text)
         assert may_have_app(str(tmp_path / "file.py")) is may
         assert not may_have_app(str(tmp_path / "nothing.py"))

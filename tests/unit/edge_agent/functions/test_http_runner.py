@@ -1,4 +1,4 @@
-"""The process of an app, run in a thread: it takes its socket, serves, reports, and ends when it should."""
+"""HttpRunner, run in a thread: receiving its socket, serving, reporting and exiting."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.kit.wait import DEADLINE_S
 
 
 def app(environ: Any, start_response: Any) -> list[bytes]:
-    """Fails at /bug."""
+    """A WSGI app that raises for the path /bug."""
     if environ["PATH_INFO"] == "/bug":
         raise RuntimeError("broken")
     start_response("200 OK", [])
@@ -28,7 +28,7 @@ def app(environ: Any, start_response: Any) -> list[bytes]:
 
 
 class Running:
-    """A runner in a thread, and the agent's end of its channel."""
+    """A runner in a thread, together with the agent's end of its channel."""
 
     def __init__(self, application: Any) -> None:
         self.ours, self.theirs = socket.socketpair()
@@ -52,7 +52,7 @@ class Running:
             self.status = "the agent is gone"
 
     def message(self, kind: type[Any]) -> Any:
-        """The next message of a kind."""
+        """Return the next message of the given type."""
         while True:
             while self._messages:
                 found = self._messages.pop(0)
@@ -61,7 +61,7 @@ class Running:
             self._messages = [frames.decode_from_function(one) for one in self._reader.feed(self.ours.recv(65_536))]
 
     def report(self, calls: int) -> frames.Report:
-        """The report that counts so many requests."""
+        """Wait for the report with the given number of requests."""
         while True:
             found: frames.Report = self.message(frames.Report)
             if found.calls == calls:
@@ -70,7 +70,7 @@ class Running:
 
 @contextlib.contextmanager
 def running(application: Any) -> Iterator[Running]:
-    """Ended after the test."""
+    """Provide runners that are stopped after the test."""
     found = Running(application)
     try:
         yield found
@@ -88,8 +88,7 @@ def running(application: Any) -> Iterator[Running]:
 
 
 @pytest.mark.slow
-def test_it_serves_reports_and_stops() -> None:
-    """Requests are counted by whose error they are, a bug is told with its place, Stop ends it."""
+def test_runner_serves_requests_reports_errors_and_exits_on_stop() -> None:
     with running(app) as found:
         assert call(found.port, "GET", "/").body == b"fine"
         assert call(found.port, "GET", "/bug").status == 500
@@ -106,8 +105,7 @@ def test_it_serves_reports_and_stops() -> None:
 
 
 @pytest.mark.slow
-def test_it_ends_when_the_app_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With all threads stuck in the app the process says so and ends, to be started again."""
+def test_runner_reports_and_exits_when_all_threads_hang(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_server, "STUCK_S", 0.1)
     go_on = threading.Event()
 
@@ -126,8 +124,7 @@ def test_it_ends_when_the_app_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_it_ends_with_the_agent() -> None:
-    """A closed channel ends it."""
+def test_runner_exits_when_the_agents_channel_closes() -> None:
     with running(app) as found:
         assert call(found.port, "GET", "/").status == 200
         found.ours.shutdown(socket.SHUT_RDWR)
@@ -135,8 +132,7 @@ def test_it_ends_with_the_agent() -> None:
         assert not found.thread.is_alive()
 
 
-def test_what_is_no_app_is_refused_before_anything_is_served() -> None:
-    """The error is one of loading."""
+def test_runner_rejects_a_non_wsgi_object_at_construction() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs, pytest.raises(RejectError, match="WSGI"):
         HttpRunner(frames.Channel(theirs), "x.py", 3)

@@ -1,4 +1,4 @@
-"""Serving a WSGI app over real sockets: the protocol, its limits, and what a rude caller gets."""
+"""Serving a WSGI app over real sockets: the HTTP protocol, the limits, and misbehaving clients."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BODY_BYTES_MAX = 4096
 
 @contextlib.contextmanager
 def served(app: Any, path: str = __file__, connections_max: int = 100) -> Iterator[tuple[Service, int]]:
-    """The app at a free port."""
+    """Serve the app on a free port."""
     listening = listening_socket("127.0.0.1", 0)
     service = Service(
         app, listening, path=path, body_bytes_max=BODY_BYTES_MAX, connections_max=connections_max,
@@ -44,7 +44,7 @@ def served(app: Any, path: str = __file__, connections_max: int = 100) -> Iterat
 
 @pytest.fixture
 def hello() -> Iterator[int]:
-    """The port at which examples/hello_flask.py is served."""
+    """Serve examples/hello_flask.py and provide its port."""
     path = ROOT / "examples" / "hello_flask.py"
     spec = importlib.util.spec_from_file_location("hello_flask", path)
     assert spec is not None
@@ -56,21 +56,19 @@ def hello() -> Iterator[int]:
 
 
 def echo(environ: Any, start_response: Any) -> list[bytes]:
-    """Answers the body it gets."""
+    """A WSGI app that returns the request's body."""
     body = environ["wsgi.input"].read()
     start_response("200 OK", [("Content-Type", "application/octet-stream")])
     return [body]
 
 
 class TestTheExample:
-    def test_hello(self, hello: int) -> None:
-        """GET / and POST /add answer as the file says."""
+    def test_example_app_serves_its_get_and_post_routes(self, hello: int) -> None:
         assert call(hello, "GET", "/").body == b"Hello, World!"
         assert call(hello, "POST", "/add", {"a": 1, "b": 2}).json == {"result": 3}
 
     @pytest.mark.parametrize("body", [b"{}", b'{"a": 1}', b'{"a": "x", "b": 2}', b"[1, 2]", b"null"])
-    def test_an_exception_in_a_view(self, hello: int, body: bytes) -> None:
-        """A missing key or a wrong type that the view lets through is a 500 with an id."""
+    def test_unhandled_view_exception_gives_500_with_an_id(self, hello: int, body: bytes) -> None:
         answer = call(hello, "POST", "/add", body=body)
         assert (answer.status, answer.json) == (500, {"error": "internal error", "id": answer.json["id"]})
 
@@ -83,18 +81,16 @@ class TestTheExample:
             ("GET", "/add", b"", "text/plain", 405, b"<h1>Method Not Allowed</h1>"),
         ],
     )
-    def test_flasks_own_answers_pass(
+    def test_flasks_own_error_pages_pass_unchanged(
         self, hello: int, method: str, path: str, body: bytes, kind: str, status: int, text: bytes
     ) -> None:
-        """What Flask answers itself arrives as Flask made it, whoever asks."""
         answer = call(hello, method, path, body=body, Content_Type=kind, Accept="application/json")
         assert (answer.status, answer.headers["content-type"]) == (status, "text/html; charset=utf-8")
         assert text in answer.body
         assert set(answer.headers.get("allow", "").split(", ")) == ({"OPTIONS", "POST"} if status == 405 else {""})
 
     @pytest.mark.slow
-    def test_head_and_options(self, hello: int) -> None:
-        """HEAD answers without a body, also for errors, and the connection stays usable; OPTIONS names the methods."""
+    def test_head_has_no_body_and_options_lists_the_methods(self, hello: int) -> None:
         with HttpCaller(hello) as caller:
             assert caller.request("HEAD", "/").headers["content-length"] == "13"
             assert caller.request("HEAD", "/nothing").status == 404
@@ -103,16 +99,14 @@ class TestTheExample:
 
 
 class TestProtocol:
-    def test_keep_alive_and_pipelining(self, hello: int) -> None:
-        """Requests sent before the first answer came are answered in order on one connection."""
+    def test_pipelined_requests_are_answered_in_order(self, hello: int) -> None:
         one = b"POST /add HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s"
         bodies = [json.dumps({"a": number, "b": number}).encode() for number in range(20)]
         with HttpCaller(hello) as caller:
             caller.send(b"".join(one % (len(body), body) for body in bodies))
             assert [caller.answer().json["result"] for _ in bodies] == [2 * number for number in range(20)]
 
-    def test_chunked_bodies(self) -> None:
-        """A chunked body arrives whole; garbage in its framing is a 400."""
+    def test_chunked_body_is_reassembled_and_bad_framing_gives_400(self) -> None:
         head = b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
         with served(echo) as (_, port):
             with HttpCaller(port) as caller:
@@ -123,8 +117,7 @@ class TestProtocol:
                 caller.send(head + b"zz\r\nedge\r\n")
                 assert caller.answer().status == 400
 
-    def test_headers_that_cannot_be_sent(self) -> None:
-        """An answer that the server refuses is the app's mistake: a 500 in JSON."""
+    def test_invalid_response_headers_give_a_json_500(self) -> None:
 
         def app(_environ: Any, start_response: Any) -> list[bytes]:
             start_response("200 OK", [("X-Count", 3)])
@@ -136,8 +129,8 @@ class TestProtocol:
             assert (service.counts.requests, service.counts.errors_5xx) == (1, 1)
 
     @pytest.mark.slow
-    def test_expect_continue(self) -> None:
-        """A caller who asks first (curl, from 1 MB) is told to go on."""
+    def test_expect_header_gets_100_continue(self) -> None:
+        """curl sends this header for bodies of 1 MB and more."""
         with served(echo) as (_, port), HttpCaller(port) as caller:
             caller.send(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
             assert caller.answer().status == 100
@@ -160,8 +153,7 @@ class TestProtocol:
             b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n",
         ],
     )
-    def test_malformed_requests(self, request_bytes: bytes) -> None:
-        """What is no HTTP is answered with an error in JSON and closed; the next caller is served."""
+    def test_malformed_request_gets_a_json_error_and_the_next_client_is_served(self, request_bytes: bytes) -> None:
         with served(echo) as (service, port):
             with HttpCaller(port) as caller:
                 caller.send(request_bytes)
@@ -172,8 +164,7 @@ class TestProtocol:
             assert call(port, "GET", "/").status == 200
             assert (service.counts.errors_4xx + service.counts.errors_5xx, service.counts.requests) == (1, 2)
 
-    def test_nothing_and_half_a_request(self) -> None:
-        """Callers who connect and leave, at any place of a request, leave nothing behind."""
+    def test_clients_that_disconnect_mid_request_do_not_affect_the_server(self) -> None:
         whole = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n01234"
         with served(echo) as (service, port):
             for size in range(0, len(whole), 7):
@@ -184,8 +175,7 @@ class TestProtocol:
 
 
 class TestLimits:
-    def test_a_body_of_the_limit_and_one_more(self) -> None:
-        """A body of http_body_bytes_max is taken; one byte more is a 413 in JSON that says so."""
+    def test_body_at_the_limit_is_accepted_and_one_more_byte_gives_413(self) -> None:
         with served(echo) as (service, port):
             assert len(call(port, "POST", "/", body=bytes(BODY_BYTES_MAX)).body) == BODY_BYTES_MAX
             answer = call(port, "POST", "/", body=bytes(BODY_BYTES_MAX + 1))
@@ -193,23 +183,20 @@ class TestLimits:
             assert answer.json == {"error": "the body exceeds http_body_bytes_max of 4096 bytes"}
             assert service.counts.errors_4xx == 1
 
-    def test_a_chunked_body_over_the_limit(self) -> None:
-        """A body without a declared size is cut off at the limit."""
+    def test_chunked_body_over_the_limit_gives_413(self) -> None:
         with served(echo) as (_, port), HttpCaller(port) as caller:
             caller.send(b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2000\r\n" + bytes(0x2000))
             assert caller.answer().status == 413
 
-    def test_a_head_over_the_limit(self) -> None:
-        """A head that never ends is a 431."""
+    def test_headers_over_the_limit_give_431(self) -> None:
         with served(echo) as (_, port):
             answer = call(port, "GET", "/", X_Long="x" * http_server.HEAD_BYTES_MAX)
             assert answer.status == 431
             assert "headers exceed" in answer.json["error"]
 
     @pytest.mark.slow
-    def test_slow_callers_are_cut_off(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Who needs longer than REQUEST_S for one request is cut off, also when a byte comes now and then."""
-        monkeypatch.setattr(http_server, "REQUEST_S", 0.5)
+    def test_client_that_trickles_its_request_is_disconnected(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr("edge_agent.functions.http_server.REQUEST_S", 0.5)
         with served(echo) as (_, port), HttpCaller(port) as caller:
             caller.send(b"GET / HTTP/1.1\r\n")
             with contextlib.suppress(OSError):
@@ -217,17 +204,17 @@ class TestLimits:
             assert caller.closed()
 
     @pytest.mark.slow
-    def test_idle_callers_are_cut_off(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """A connection without a byte for IDLE_S is closed."""
-        monkeypatch.setattr(http_server, "IDLE_S", 0.2)
+    def test_idle_connection_is_closed(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr("edge_agent.functions.http_server.IDLE_S", 0.2)
         with served(echo) as (_, port), HttpCaller(port) as caller:
             assert caller.request("GET", "/").status == 200
             assert caller.closed()
 
     @pytest.mark.slow
-    def test_a_caller_who_does_not_read_blocks_no_thread_for_ever(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """An answer nobody takes is given up after IDLE_S, and its thread serves others."""
-        monkeypatch.setattr(http_server, "IDLE_S", 0.3)
+    def test_client_that_never_reads_frees_its_thread_after_the_idle_timeout(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr("edge_agent.functions.http_server.IDLE_S", 0.3)
         monkeypatch.setattr(http_server, "THREADS", 1)
 
         def endless(environ: Any, start_response: Any) -> Iterator[bytes]:
@@ -240,16 +227,14 @@ class TestLimits:
             rude.send(b"GET /endless HTTP/1.1\r\nHost: x\r\n\r\n")
             assert call(port, "GET", "/").body == b"short"
 
-    def test_connections_beyond_the_limit_wait(self) -> None:
-        """Further callers wait in the backlog, and are served when others leave; nobody is refused."""
+    def test_connections_over_the_limit_wait_and_are_served_later(self) -> None:
         with served(echo, connections_max=10) as (_, port):
             callers = [HttpCaller(port) for _ in range(30)]
             for caller in callers:
                 assert caller.request("GET", "/").status == 200
                 caller.__exit__(None, None, None)
 
-    def test_requests_that_never_end_are_noticed(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """When every thread hangs in the app, the service says that its process should be started again."""
+    def test_service_reports_a_failure_when_all_threads_hang(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(http_server, "STUCK_S", 0.2)
         go_on = threading.Event()
 
@@ -270,8 +255,7 @@ class TestLimits:
                 caller.__exit__(None, None, None)
             assert service.failure() == ""
 
-    def test_stop_finishes_what_is_under_way(self) -> None:
-        """A request that the app works on is answered before `stop` returns."""
+    def test_stop_lets_a_request_in_flight_finish(self) -> None:
         entered, go_on = threading.Event(), threading.Event()
 
         def slow(_environ: Any, start_response: Any) -> list[bytes]:
@@ -291,8 +275,7 @@ class TestLimits:
 
 
 class TestWhatIsAnApp:
-    def test_apps(self) -> None:
-        """Functions of two arguments and objects that can be called with them are apps."""
+    def test_check_app_accepts_functions_and_objects_that_take_two_arguments(self) -> None:
         assert check_app(echo, "x.py") is echo
 
         class App:
@@ -303,13 +286,11 @@ class TestWhatIsAnApp:
         assert check_app(app, "x.py") is app
 
     @pytest.mark.parametrize("app", [3, None, "app", dict, lambda: None, lambda one: one])
-    def test_other_things(self, app: object) -> None:
-        """Everything else is refused with the file's name."""
+    def test_check_app_rejects_other_objects_with_the_filename(self, app: object) -> None:
         with pytest.raises(RejectError, match=r"x\.py"):
             check_app(app, "x.py")
 
-    def test_asgi_apps_are_told_apart(self) -> None:
-        """FastAPI and the like are named for what they are."""
+    def test_check_app_identifies_asgi_apps_in_its_error(self) -> None:
 
         class Asgi:
             async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
@@ -318,16 +299,14 @@ class TestWhatIsAnApp:
         with pytest.raises(RejectError, match="ASGI"):
             check_app(Asgi(), "x.py")
 
-    def test_own_files(self, tmp_path: Path) -> None:
-        """The app's files are those beside it, without packages installed there."""
+    def test_app_files_include_its_folder_but_not_site_packages(self, tmp_path: Path) -> None:
         own: Callable[[str], bool] = own_files(str(tmp_path / "app.py"))
         assert own(str(tmp_path / "app.py"))
         assert own(str(tmp_path / "parts" / "view.py"))
         assert not own(str(tmp_path / ".venv/lib/python3.11/site-packages/flask/app.py"))
         assert not own(json.__file__)
 
-    def test_missing_waitress(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """The error says what to install."""
+    def test_missing_waitress_error_names_the_extra_to_install(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setitem(sys.modules, "waitress.server", None)
         with listening_socket("127.0.0.1", 0) as listening, pytest.raises(RejectError, match=r"edgewater\[http\]"):
             Service(echo, listening, path="x.py", body_bytes_max=1, connections_max=1, tell=lambda _text, _place: None)

@@ -1,4 +1,4 @@
-"""Frames, the runner in a function's process, and the supervisor in the agent's, without processes where possible."""
+"""The IPC frames, the runner inside a function's process, and the supervisor inside the agent."""
 
 from __future__ import annotations
 
@@ -27,21 +27,19 @@ from tests.kit.wait import DEADLINE_S, until
 
 
 class EndedProcess:
-    """A function's process that ended as soon as it was started."""
+    """A fake process that exited immediately after it started."""
 
     pid = 0
 
     def kill_group(self) -> None:
-        """Nothing is left to end."""
+        """Do nothing."""
 
     def wait(self) -> int:
-        """Its exit status."""
         return 1
 
 
 class TestFrames:
-    def test_frames_in_pieces(self) -> None:
-        """Frames are found whatever the pieces in which they arrive."""
+    def test_reader_reassembles_frames_from_arbitrary_chunks(self) -> None:
         data = frames.encode(frames.Batch("readings", 2, b"body")) + frames.encode(frames.Report(1, 2, 3))
         for size in (1, 3, 7, len(data)):
             reader = frames.FrameReader()
@@ -50,21 +48,18 @@ class TestFrames:
                 frames.Batch("readings", 2, b"body"), frames.Report(1, 2, 3),
             ]  # fmt: skip
 
-    def test_a_length_over_the_limit_is_refused_at_once(self) -> None:
-        """Four bytes that announce 2 GB are enough: nothing of that size is ever buffered."""
+    def test_oversized_length_prefix_is_rejected_before_buffering(self) -> None:
         with pytest.raises(DecodeError, match="2147483648"):
             frames.FrameReader().feed(struct.pack("<I", 1 << 31))
 
-    def test_a_frame_over_the_limit_is_not_sent(self) -> None:
-        """The sender's side has the same limit."""
+    def test_encode_rejects_an_oversized_frame(self) -> None:
         with pytest.raises(LimitError):
             frames.encode(frames.Batch("readings", 1, bytes(limits.FUNCTION_FRAME_BYTES_MAX)))
 
     @pytest.mark.parametrize(
         "data", [b"", b"\x00", b"\xc1", b"\x91\xa4load", b"\x94\xa5batch\x01\x01\x01", b"\xff" * 9]
     )
-    def test_other_bytes_are_no_message(self, data: bytes) -> None:
-        """What a function's process may send is one of four messages, or an error."""
+    def test_decode_rejects_bytes_that_are_not_a_function_message(self, data: bytes) -> None:
         with pytest.raises(DecodeError):
             frames.decode_from_function(data)
 
@@ -73,7 +68,7 @@ Script = Callable[["PlayedChannel", float], "frames.FromAgent | None"]
 
 
 class PlayedChannel:
-    """The agent as the runner sees it: `script` says what it receives, in turn; time passes when it waits."""
+    """A fake channel to the agent. `script` supplies the received messages, and waiting advances the clock."""
 
     def __init__(self, clock: ManualClock, script: Script) -> None:
         self.clock = clock
@@ -81,11 +76,11 @@ class PlayedChannel:
         self._script = script
 
     def send(self, message: frames.FromFunction) -> None:
-        """Keep it."""
+        """Record the message."""
         self.sent.append(message)
 
     def receive(self, timeout_s: float) -> frames.FromAgent | None:
-        """What the script says, or nothing after `timeout_s`."""
+        """Return the script's next message, or None after `timeout_s`."""
         message = self._script(self, timeout_s)
         if message is None:
             assert timeout_s < 50 and self.clock.monotonic_s() < 100, "waits for an answer that never comes"  # noqa: PT018 - one thing
@@ -93,7 +88,7 @@ class PlayedChannel:
         return message
 
     def of(self, kind: type[Any]) -> list[Any]:
-        """The messages of one kind that were sent."""
+        """Return the sent messages of the given type."""
         return [message for message in self.sent if isinstance(message, kind)]
 
 
@@ -105,7 +100,7 @@ def runner(
     batch_rows: int = 1000,
     flush_interval_s: float = 0.2,
 ) -> tuple[Runner, PlayedChannel]:
-    """A runner of `call` over a played channel."""
+    """Return a runner for `call` and its fake channel."""
     every(interval_s)(call)
     declaration = declaration_of(call)
     assert declaration is not None
@@ -117,7 +112,7 @@ def runner(
 
 
 def answering(stop_at_s: float, answers: bool = True) -> Script:
-    """Answers every batch, and stops at a time."""
+    """Return a script that acknowledges every batch and sends Stop at the given time."""
     state = {"answered": 0, "stopped": False}
 
     def script(channel: PlayedChannel, timeout_s: float) -> frames.FromAgent | None:
@@ -135,8 +130,7 @@ def answering(stop_at_s: float, answers: bool = True) -> Script:
 
 
 class TestRunner:
-    def test_it_calls_at_its_interval(self) -> None:
-        """Calls at 0, 1, 2, ... and each batch leaves flush_interval_s after its first row."""
+    def test_runner_calls_at_the_interval_and_flushes_after_the_flush_interval(self) -> None:
         calls: list[float] = []
 
         def tank() -> dict[str, float]:
@@ -149,22 +143,19 @@ class TestRunner:
         assert [message.rows for message in channel.of(frames.Batch)] == [1] * 5
         assert channel.of(frames.Report)[-1] == frames.Report(5, 0, 0)
 
-    def test_rows_are_gathered(self) -> None:
-        """Many calls within flush_interval_s make one batch."""
+    def test_calls_within_the_flush_interval_share_a_batch(self) -> None:
         found, channel = runner(lambda: {"level": 1.0}, answering(1.0), interval_s=0.01)
         found.run()
         sizes = [message.rows for message in channel.of(frames.Batch)]
         assert sum(sizes) == channel.of(frames.Report)[-1].calls
         assert len(sizes) == 5
 
-    def test_what_is_gathered_is_sent_before_the_end(self) -> None:
-        """After Stop there is no further call; rows that wait are sent, and answered for, before the process ends."""
+    def test_stop_flushes_buffered_rows_without_another_call(self) -> None:
         found, channel = runner(lambda: {"level": 1.0}, answering(0.05), flush_interval_s=60)
         found.run()
         assert [message.rows for message in channel.of(frames.Batch)] == [1]
 
-    def test_calls_that_are_late_are_left_out(self) -> None:
-        """A call that takes three intervals is followed by one at the next multiple; the rest is counted as missed."""
+    def test_slow_call_skips_the_overdue_calls_and_counts_them(self) -> None:
 
         def slow() -> None:
             channel.clock.advance(3.5)
@@ -173,8 +164,7 @@ class TestRunner:
         found.run()
         assert channel.of(frames.Report)[-1] == frames.Report(2, 0, 6)
 
-    def test_back_pressure_stops_the_calls(self) -> None:
-        """With eight batches unanswered the function waits: it is not called, and nothing grows."""
+    def test_eight_unacknowledged_batches_block_further_calls(self) -> None:
         calls = []
 
         def tank() -> list[tuple[str, int]]:
@@ -189,8 +179,7 @@ class TestRunner:
         last = channel.of(frames.Report)[-1]
         assert (last.held, last.missed > 1000) == (1, True)
 
-    def test_an_exception_is_told_with_its_place(self) -> None:
-        """A call that fails is counted and told with its text; the next call comes as if nothing had been."""
+    def test_exception_is_reported_with_its_location_and_calls_continue(self) -> None:
 
         def broken() -> dict[str, float]:
             if channel.clock.monotonic_s() < 0.5:
@@ -207,8 +196,7 @@ class TestRunner:
         assert len(channel.of(frames.Batch)) == 1
 
     @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit()])
-    def test_what_would_end_a_program_ends_no_function(self, error: BaseException) -> None:
-        """sys.exit() in a function is a failed call like any other."""
+    def test_system_exit_in_a_function_counts_as_a_failed_call(self, error: BaseException) -> None:
 
         def leaving() -> None:
             raise error
@@ -218,8 +206,7 @@ class TestRunner:
         assert channel.of(frames.Failed)[0].text.startswith(type(error).__name__)
         assert channel.of(frames.Report)[-1] == frames.Report(2, 2, 0, failing=True)
 
-    def test_an_exception_that_cannot_say_what_it_is(self) -> None:
-        """Its name is told then."""
+    def test_exception_with_a_broken_str_is_reported_by_its_class_name(self) -> None:
 
         class BrokenError(Exception):
             def __str__(self) -> str:
@@ -232,8 +219,7 @@ class TestRunner:
         found.run()
         assert "BrokenError (its message cannot" in channel.of(frames.Failed)[0].text
 
-    def test_many_exceptions_are_told_once_a_second(self) -> None:
-        """A function that fails a hundred times a second fills neither socket nor log; its number is reported."""
+    def test_frequent_exceptions_are_reported_once_a_second_and_all_counted(self) -> None:
 
         def broken() -> None:
             raise ValueError
@@ -243,8 +229,7 @@ class TestRunner:
         assert len(channel.of(frames.Failed)) == 4
         assert channel.of(frames.Report)[-1].failed > 200
 
-    def test_a_wrong_value_is_told(self) -> None:
-        """Once, with its name and the function's line; the reports count it as long as it is so."""
+    def test_invalid_value_is_warned_about_once_and_counted_in_reports(self) -> None:
         values: list[Any] = [[1], [2], 3]
         found, channel = runner(lambda: {"level": values.pop(0), "mode": "idle"}, answering(2.5))
         found.run()
@@ -259,8 +244,7 @@ class TestRunner:
             "readings_text",
         ]
 
-    def test_a_refusal_is_told(self) -> None:
-        """A batch that the agent refuses for good counts as a failure, and frees its place."""
+    def test_rejected_batch_counts_as_a_failure_and_frees_its_slot(self) -> None:
         found, channel = runner(lambda: {"level": 1}, lambda channel, timeout_s: frames.Answer("too long"))
         found.call()
         found.flush()
@@ -268,15 +252,14 @@ class TestRunner:
         assert not found._unanswered
         assert channel.of(frames.Failed)[0].text == "too long"
 
-    def test_the_place_is_in_the_users_file(self) -> None:
-        """Of a failure inside a library the place is the user's line that called it."""
+    def test_error_inside_a_library_is_located_at_the_users_line(self) -> None:
         with pytest.raises(TypeError) as raised:
             int.from_bytes("x", "big")  # type: ignore[arg-type]
         assert place_of(raised.value, __file__).startswith(f"{__file__}:")
 
 
 def supervisor(sources: list[Source], submit: Callable[[Token, frames.Batch], None]) -> Supervisor:
-    """A supervisor of real processes."""
+    """Create a supervisor of real processes."""
     return Supervisor(
         sources, lambda token, name, version, batch: submit(token, batch), SystemClock(), batch_rows=10,
         flush_interval_s=0.01,
@@ -285,7 +268,7 @@ def supervisor(sources: list[Source], submit: Callable[[Token, frames.Batch], No
 
 @pytest.fixture
 def supervised(tmp_path: Path) -> Iterator[Callable[..., tuple[Supervisor, list[frames.Batch]]]]:
-    """Runs files of functions, answering every batch; all processes are gone afterwards."""
+    """Run function files and acknowledge every batch. All processes are stopped afterwards."""
     made: list[Supervisor] = []
 
     def run(*texts: str) -> tuple[Supervisor, list[frames.Batch]]:
@@ -310,7 +293,7 @@ def supervised(tmp_path: Path) -> Iterator[Callable[..., tuple[Supervisor, list[
 
 
 def readings_of(result: Any) -> frames.Batch:
-    """A batch of readings."""
+    """Return a batch of readings."""
     made = ReadingsCollector(1000, "tank")
     list(made.add(result, 1))
     (batch,) = made.flush()
@@ -331,8 +314,7 @@ TANK = "@every(0.01)\ndef tank(): return {'level': 1}\n"
 
 
 class TestSupervisor:
-    def test_each_function_has_a_process(self, supervised: Any) -> None:
-        """Two functions of one file and one of another: three processes, each with its version."""
+    def test_each_function_gets_its_own_process_and_its_files_version(self, supervised: Any) -> None:
         found, taken = supervised(TANK + "@every(0.01)\ndef pump(): return {'on': 1}\n", "@every(1)\ndef fan(): pass\n")
         polled(
             found, lambda: len(found.functions) == 3 and all(f.state == "running" for f in found.functions) and taken
@@ -342,8 +324,7 @@ class TestSupervisor:
         assert names["tank"]["version"] == names["pump"]["version"] != names["fan"]["version"]
         assert len({state["pid"] for state in names.values()}) == 3
 
-    def test_a_killed_process_is_started_again(self, supervised: Any) -> None:
-        """After kill -9 the function comes back by itself, and its rows with it."""
+    def test_killed_process_is_restarted(self, supervised: Any) -> None:
         found, taken = supervised(TANK)
         polled(found, lambda: taken)
         os.kill(found.functions[0].process.pid, signal.SIGKILL)
@@ -351,23 +332,22 @@ class TestSupervisor:
         seen = len(taken)
         polled(found, lambda: len(taken) > seen)
 
-    def test_a_broken_file_says_where(self, supervised: Any) -> None:
-        """A file that cannot be loaded is told with file and line, and tried again; its neighbour runs."""
+    def test_broken_file_reports_its_line_and_other_files_keep_running(self, supervised: Any) -> None:
         found, taken = supervised("def broken(:\n", TANK)
         polled(found, lambda: taken and found.functions[0].state == "waiting")
         assert "functions_0.py:3" in found.functions[0].last_error
         assert "SyntaxError" in found.functions[0].last_error
 
-    def test_two_functions_of_one_name(self, supervised: Any) -> None:
-        """The second of two functions with one name is not run, since their rows could not be told apart."""
+    def test_second_function_with_the_same_name_is_not_run(self, supervised: Any) -> None:
+        """Their rows could not be told apart."""
         found, taken = supervised(TANK, TANK)
         polled(found, lambda: any("rename" in f.problem for f in found.functions))
         polled(found, lambda: sorted(f.state for f in found.functions) == ["running", "stopped"] and taken)
 
-    def test_rows_of_a_function_that_is_not_run_are_not_taken(
+    def test_rows_from_a_rejected_function_are_discarded(
         self, supervised: Any, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """It runs from the moment it is loaded, and its first rows may come together with that message."""
+        """A function runs as soon as it has loaded, so its first rows may arrive together with Loaded."""
         receive = FunctionProcess.receive
 
         def later(function: FunctionProcess) -> list[Any]:
@@ -384,8 +364,9 @@ class TestSupervisor:
         assert len({batch.body.count(b"other") for batch in taken}) == 1
 
     @pytest.mark.slow
-    def test_more_functions_than_an_agent_has(self, supervised: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Those over the limit are not run, and it is said for as long as that is so."""
+    def test_functions_over_the_limit_are_not_run_and_are_reported(
+        self, supervised: Any, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr("edge_agent.functions.supervisor.FUNCTIONS_MAX", 1)
         found, _ = supervised(TANK + "@every(1)\ndef pump(): pass\n")
         polled(found, lambda: found.functions[0].calls > 100)
@@ -393,8 +374,7 @@ class TestSupervisor:
         assert "pump is not run" in found.problem
 
     @pytest.mark.slow
-    def test_stopping_sends_what_is_gathered(self, supervised: Any) -> None:
-        """On stop each process sends its rows and ends by itself; none is left."""
+    def test_stop_flushes_buffered_rows_and_all_processes_exit(self, supervised: Any) -> None:
         found, taken = supervised("@every(60)\ndef tank(): return {'level': 1}\n")
         found.functions[0].flush_interval_s = 60.0
         polled(found, lambda: found.functions[0].calls)
@@ -404,15 +384,13 @@ class TestSupervisor:
         assert found.functions[0].state == "stopped"
 
     @pytest.mark.slow
-    def test_a_function_that_does_not_stop_is_killed(self, supervised: Any) -> None:
-        """A call that never returns ends with its process, two seconds after stop."""
+    def test_hung_function_is_killed_after_the_stop_timeout(self, supervised: Any) -> None:
         found, _ = supervised("@every(1)\ndef stuck():\n    while True: pass\n")
         polled(found, lambda: found.functions[0].state == "running")
         found.stop()
         polled(found, lambda: found.ended)
 
-    def test_what_it_started_ends_with_it(self, supervised: Any, tmp_path: Path) -> None:
-        """A process that a function has started does not outlive it, also where the function ends by itself."""
+    def test_subprocess_of_a_function_does_not_outlive_it(self, supervised: Any, tmp_path: Path) -> None:
         text = (
             "import subprocess, pathlib\n@every(60)\ndef parent():\n"
             "    child = subprocess.Popen(['sleep', '600'])\n"
@@ -425,8 +403,7 @@ class TestSupervisor:
         polled(found, lambda: found.functions[0].starts > 1)
         until(lambda: not Path(f"/proc/{child}").exists() or "Z" in Path(f"/proc/{child}/stat").read_text())
 
-    def test_it_reads_no_more_than_eight_batches(self, tmp_path: Path) -> None:
-        """While batches are not answered the function waits; answers let it go on, in order."""
+    def test_function_blocks_at_eight_unacknowledged_batches_and_resumes_in_order(self, tmp_path: Path) -> None:
         path = tmp_path / "flood.py"
         path.write_text("from edge_agent import every\n@every(0.001)\ndef flood(): return [('a', 1)] * 100\n")
         waiting: list[Token] = []
@@ -442,8 +419,9 @@ class TestSupervisor:
             found.close()
 
     @pytest.mark.slow
-    def test_rows_that_the_spool_never_took_are_told(self, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-        """While it is full the function's state says that it waits; what it has ends with the agent, which counts."""
+    def test_rows_blocked_by_a_full_spool_are_reported_as_lost_at_shutdown(
+        self, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    ) -> None:
         path = tmp_path / "flood.py"
         path.write_text("from edge_agent import every\n@every(0.001)\ndef flood(): return [('a', 1)] * 10\n")
         waiting: list[Token] = []
@@ -463,8 +441,7 @@ class TestSupervisor:
 
 class TestMessages:
     @pytest.mark.slow
-    def test_large_messages_wait_for_room_in_the_socket(self, supervised: Any) -> None:
-        """Messages larger than the socket's buffer arrive whole and in order, and the agent never waits for them."""
+    def test_messages_larger_than_the_socket_buffer_arrive_intact_and_in_order(self, supervised: Any) -> None:
         found, taken = supervised(
             "from edge_agent import on_topic\n@on_topic('big', stream='s')\n"
             "def sizes(m): return {'size': len(m.payload), 'end': m.payload[-3:].decode()}\n"
@@ -480,8 +457,7 @@ class TestMessages:
         assert found.states()[0]["waiting"] == 0
 
     @pytest.mark.slow
-    def test_no_more_than_so_many_are_at_a_function(self, supervised: Any, tmp_path: Path) -> None:
-        """While a function is busy the rest waits here, where it is bounded."""
+    def test_messages_beyond_the_in_flight_limit_stay_in_the_mailbox(self, supervised: Any, tmp_path: Path) -> None:
         found, _ = supervised(
             "import pathlib, time\nfrom edge_agent import on_topic\n@on_topic('a')\ndef slow(m):\n"
             f"    while not pathlib.Path({str(tmp_path / 'go')!r}).exists(): time.sleep(0.01)\n"
@@ -495,8 +471,7 @@ class TestMessages:
         polled(found, lambda: found.functions[0].in_hand == 0 and not found.states()[0]["waiting"])
         polled(found, lambda: found.states()[0]["calls"] == IN_HAND_MAX + 5)
 
-    def test_rows_go_to_those_that_read_them_once_accepted(self, supervised: Any) -> None:
-        """Before the answer nobody sees them; of a refused batch nobody ever does."""
+    def test_on_stream_function_gets_only_batches_that_the_spool_accepted(self, supervised: Any) -> None:
         found, taken = supervised(
             "from edge_agent import on_stream\n@on_stream('readings', stream='seen')\n"
             "def seen(rows): return [{'v': row['value']} for row in rows]\n"
@@ -508,8 +483,7 @@ class TestMessages:
         polled(found, lambda: taken)
         assert [rows_of_body(each.body, each.rows)[0]["v"] for each in taken] == [1.5]
 
-    def test_a_refused_topic_is_the_functions_error(self, supervised: Any) -> None:
-        """It is told until the broker takes the subscription, and other functions do not have it."""
+    def test_denied_subscription_is_reported_only_for_its_function(self, supervised: Any) -> None:
         found, _ = supervised("from edge_agent import on_topic\n@on_topic('a')\ndef hear(m): pass\n", TANK)
         polled(found, lambda: all(function.state == "running" for function in found.functions))
         found.subscribed("a", "Not authorized")
@@ -520,8 +494,7 @@ class TestMessages:
         found.subscribed("a", "")
         polled(found, lambda: found.problem == "")
 
-    def test_filters_are_wanted_as_functions_come(self, tmp_path: Path) -> None:
-        """Whenever a function with a topic is loaded, all topics are asked for."""
+    def test_all_topic_filters_are_requested_whenever_a_function_loads(self, tmp_path: Path) -> None:
         wanted: list[tuple[str, ...]] = []
         path = tmp_path / "hearing.py"
         path.write_text(
@@ -538,30 +511,27 @@ class TestMessages:
 
 
 class TestUnloadable:
-    def test_the_broker_may_answer_after_the_end(self) -> None:
-        """The agent still says what is wrong with the file, and not that it has a fault itself."""
+    def test_subscription_result_after_close_is_ignored(self) -> None:
+        """Otherwise an internal error would hide the message about the broken file."""
         found = supervisor([], lambda *_: None)
         found.close()
         found.subscribed("a", "")
         assert found.wake_descriptor == -1
 
-    def test_none_of_all(self, supervised: Any) -> None:
-        """When every source fails at its first start, all causes are told with file and line."""
+    def test_load_errors_of_all_sources_are_reported_when_none_loads(self, supervised: Any) -> None:
         found, _ = supervised("1 / 0\n", "import os\nos._exit(7)\n")
         polled(found, lambda: found.unloadable)
         assert "functions_0.py:3: ZeroDivisionError" in found.unloadable
         assert "ended with status 7" in found.unloadable
 
-    def test_one_that_loads_is_enough(self, supervised: Any) -> None:
-        """Then the agent goes on, and tries the others again."""
+    def test_load_errors_are_not_fatal_when_one_source_loads(self, supervised: Any) -> None:
         found, _ = supervised("1 / 0\n", TANK)
         polled(found, lambda: found.functions[0].starts > 1 and found.functions[1].state == "running")
         assert found.unloadable == ""
 
 
 class TestProtocolBreach:
-    def test_taken_without_being_given(self) -> None:
-        """A process that has taken more than it was given is ended."""
+    def test_acknowledging_an_input_that_was_never_sent_is_a_protocol_error(self) -> None:
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         with ours, theirs:
@@ -575,8 +545,7 @@ class TestProtocolBreach:
         "data",
         [struct.pack("<I", 1 << 31), b"\x01\x00\x00\x00\xc1", frames.encode(frames.Batch("readings", 1, b"")) * 9],
     )
-    def test_a_process_that_breaks_the_protocol_is_ended(self, data: bytes) -> None:
-        """A frame over the limit, no message, a third unanswered batch: an error, and the kill follows."""
+    def test_oversized_invalid_or_excess_frames_are_protocol_errors(self, data: bytes) -> None:
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         with theirs:
@@ -587,8 +556,7 @@ class TestProtocolBreach:
                 function.receive()
         ours.close()
 
-    def test_answers_of_an_earlier_run_are_dropped(self) -> None:
-        """An answer for a batch of a process that has ended does not free a place of the next one."""
+    def test_acknowledgement_for_an_earlier_process_is_ignored(self) -> None:
         ours, theirs = socket.socketpair()
         with ours, theirs:
             function = FunctionProcess(Source("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
@@ -597,8 +565,7 @@ class TestProtocolBreach:
             function.answer(function.run_number - 1, "")
             assert len(function.unanswered) == 1
 
-    def test_pauses_between_starts_grow_up_to_the_longest(self) -> None:
-        """A function that ends at once does not keep the machine busy with starting it."""
+    def test_restart_backoff_doubles_up_to_the_maximum(self) -> None:
         ours, theirs = socket.socketpair()
         ours.close()
         theirs.close()
@@ -611,6 +578,6 @@ class TestProtocolBreach:
         assert pauses[:4] == [0.2, 0.4, 0.8, 1.6]
         assert pauses[-1] == RESTART_MAX_S
 
-    def test_all_functions_fit_the_usual_limit_on_open_files(self) -> None:
-        """Each takes a socket and a mailbox's or a listening one."""
+    def test_function_limit_fits_the_default_open_file_limit(self) -> None:
+        """Each function needs up to two descriptors."""
         assert FUNCTIONS_MAX * 2 < 1024

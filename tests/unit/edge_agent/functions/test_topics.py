@@ -1,4 +1,4 @@
-"""Topic filters, mailboxes, chains and the triggers' decorators."""
+"""Topic filters, the trigger decorators, cycle detection and mailboxes."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ from edgewater.errors import RejectError
 
 class TestFilters:
     @pytest.mark.parametrize("text", ["a", "a/b", "a/+/c", "a/#", "+/a", "/", "/a", "a//b", "$SYS/broker/#", "ä/+"])
-    def test_allowed(self, text: str) -> None:
-        """What the grammar allows and is not ours."""
+    def test_check_filter_accepts_valid_filters(self, text: str) -> None:
         assert check_filter(text) == text
 
     @pytest.mark.parametrize(
@@ -40,13 +39,11 @@ class TestFilters:
             ("+/#", "every message"), ("+/+/+/+", "every message"), ("$share/g/a", "shared"),
         ],
     )  # fmt: skip
-    def test_refused(self, text: Any, says: str) -> None:
-        """Each error says what is wrong with which filter, where the file is loaded."""
+    def test_invalid_filter_is_rejected_with_the_reason(self, text: Any, says: str) -> None:
         with pytest.raises(RejectError, match=says):
             on_topic(text)
 
-    def test_a_topic_is_no_filter(self) -> None:
-        """What is published has a name in full."""
+    def test_check_topic_rejects_wildcards(self) -> None:
         assert check_topic("a/b") == "a/b"
         with pytest.raises(RejectError, match="in full"):
             check_topic("a/+")
@@ -59,14 +56,14 @@ class TestFilters:
             ("+/a", "$SYS/a", False), ("$SYS/#", "$SYS/a", True), ("+/ack/x", "edgewater/ack/x", False),
         ],
     )  # fmt: skip
-    def test_matching(self, topic_filter: str, topic: str, found: bool) -> None:
-        """As section 4.7 of MQTT 3.1.1; and never what is below edgewater/."""
+    def test_matching_follows_mqtt_and_excludes_edgewater_topics(
+        self, topic_filter: str, topic: str, found: bool
+    ) -> None:
         assert matches(topic_filter, topic) is found
 
 
 class TestDecorators:
-    def test_they_declare(self) -> None:
-        """A trigger and a stream each."""
+    def test_decorators_record_the_trigger_and_the_output_stream(self) -> None:
 
         @on_topic("a/+", stream="events")
         def door(message: Message) -> None:
@@ -91,26 +88,24 @@ class TestDecorators:
             (on_topic("b"), every(1)(lambda *_: None), "two triggers"),
         ],
     )
-    def test_what_cannot_be_called_so(self, decorate: Any, function: Any, says: str) -> None:
-        """A function that takes other arguments is an error when the file is loaded, not at each call."""
+    def test_decorator_rejects_a_function_with_an_incompatible_signature(
+        self, decorate: Any, function: Any, says: str
+    ) -> None:
         with pytest.raises(RejectError, match=says):
             decorate(function)
 
     @pytest.mark.parametrize("function", [lambda *a: None, lambda a=1: None, lambda: None])
-    def test_what_can(self, function: Any) -> None:
-        """Defaults and *arguments will do."""
+    def test_decorator_accepts_default_arguments_and_varargs(self, function: Any) -> None:
         assert declaration_of(every(1)(function)) == Declaration("readings", interval_s=1)
 
-    def test_a_function_that_reads_what_it_writes(self) -> None:
-        """It would go round for ever; the error says what to write, also where the stream was left out."""
+    def test_on_stream_rejects_reading_its_own_output_stream(self) -> None:
         with pytest.raises(RejectError, match='stream="derived"'):
             on_stream("readings")
         with pytest.raises(RejectError, match="forever"):
             on_stream("a", stream="a")
 
     @pytest.mark.parametrize("wrong", [5, None, "", "a b", "Readings"])
-    def test_streams(self, wrong: Any) -> None:
-        """A name that no table can have, or that another spelling of `readings` is."""
+    def test_decorators_reject_invalid_stream_names(self, wrong: Any) -> None:
         with pytest.raises(RejectError):
             on_stream("readings", stream=wrong)
         with pytest.raises(RejectError):
@@ -118,21 +113,18 @@ class TestDecorators:
 
 
 class TestMessage:
-    def test_text_and_json(self) -> None:
-        """The payload as it is wanted."""
+    def test_text_and_json_decode_the_payload(self) -> None:
         assert Message("a", "ü".encode(), 1).text() == "ü"
         assert Message("a", b'{"a": [1, 2.5, null]}', 1).json() == {"a": [1, 2.5, None]}
 
     @pytest.mark.parametrize("payload", [b"\xff", b"{", b"", b"[" * 100_000])
-    def test_nonsense(self, payload: bytes) -> None:
-        """The error quotes payload and topic."""
+    def test_undecodable_payload_error_names_the_topic(self, payload: bytes) -> None:
         with pytest.raises(RejectError, match="on topic a/b"):
             Message("a/b", payload, 1).json()
 
 
 class TestChains:
-    def test_a_chain_is_no_circle(self) -> None:
-        """Any number of functions one behind the other, and two into one."""
+    def test_chains_and_fan_in_are_not_cycles(self) -> None:
         chain = {f"f{i}": Declaration(f"s{i + 1}", reads=f"s{i}") for i in range(20)}
         wide = {f"w{i}{j}": Declaration(f"w{i + 1}", reads=f"w{i}") for i in range(16) for j in range(4)}
         assert (
@@ -140,8 +132,7 @@ class TestChains:
         )
 
     @pytest.mark.parametrize("length", [1, 2, 3, 10])
-    def test_a_circle_is_named(self, length: int) -> None:
-        """Whatever its length, all its functions are in the error, and no others."""
+    def test_cycle_error_lists_exactly_the_functions_in_the_cycle(self, length: int) -> None:
         circle = {f"f{i}": Declaration(f"s{(i + 1) % length}", reads=f"s{i}") for i in range(length)}
         text = cycle_text({"bystander": Declaration("s0", reads="x"), **circle})
         assert all(f"{name} (" in text for name in circle)
@@ -149,13 +140,11 @@ class TestChains:
 
 
 def message(topic: str = "a", payload: bytes = b"") -> Deliver:
-    """A message."""
     return Deliver(topic, payload, 1)
 
 
 class TestMailboxes:
-    def test_the_oldest_is_dropped(self) -> None:
-        """Over the bound in number the oldest goes, and is counted."""
+    def test_full_mailbox_drops_and_counts_the_oldest_message(self) -> None:
         box = Mailbox()
         for number in range(MESSAGES_MAX + 3):
             box.put(message(payload=str(number).encode()))
@@ -164,8 +153,7 @@ class TestMailboxes:
         assert isinstance(first, Deliver)
         assert first.payload == b"3"
 
-    def test_bytes_are_bounded_too(self) -> None:
-        """A few large ones are dropped before there are many."""
+    def test_mailbox_drops_the_oldest_messages_at_its_byte_limit(self) -> None:
         box = Mailbox()
         for _ in range(10):
             box.put(Rows("s", 1, bytes(WAITING_BYTES_MAX // 4)))
@@ -174,8 +162,7 @@ class TestMailboxes:
             pass
         assert box._bytes == 0
 
-    def test_each_function_gets_its_own(self) -> None:
-        """By topic or by stream; what nobody wants is nobody's."""
+    def test_inputs_are_routed_by_topic_or_stream(self) -> None:
         boxes = Mailboxes()
         one, two = boxes.open("one", topic="a/+"), boxes.open("two", topic="a/b")
         reader = boxes.open("reader", reads="events")
@@ -188,15 +175,13 @@ class TestMailboxes:
         assert [len(one), len(two), len(reader)] == [2, 1, 1]
         assert (boxes.reads("events"), boxes.reads("others")) == (True, False)
 
-    def test_a_message_over_its_limit_is_missed(self) -> None:
-        """It is not kept, and counted."""
+    def test_oversized_message_is_dropped_and_counted(self) -> None:
         boxes = Mailboxes()
         box = boxes.open("one", topic="a")
         boxes.message(message("a", bytes(MESSAGE_BYTES_MAX + 1)))
         assert (len(box), box.missed) == (0, 1)
 
-    def test_a_function_that_changed_its_topic(self) -> None:
-        """Its mailbox stays, and takes the new topic only."""
+    def test_changed_trigger_keeps_the_mailbox_and_ignores_the_old_topic(self) -> None:
         boxes = Mailboxes()
         box = boxes.open("one", topic="a")
         boxes.message(message("a"))
@@ -204,8 +189,7 @@ class TestMailboxes:
         assert not boxes.message(message("a"))
         assert (len(box), boxes.filters) == (1, ())
 
-    def test_what_a_broker_repeats_is_no_news(self) -> None:
-        """A retained message comes again with each subscription: it counts once, and again when it has changed."""
+    def test_repeated_retained_message_is_queued_only_if_it_changed(self) -> None:
         boxes = Mailboxes()
         box = boxes.open("one", topic="door/+")
         for payload, retained in ((b"shut", True), (b"shut", True), (b"open", False), (b"open", True), (b"shut", True)):
@@ -215,8 +199,7 @@ class TestMailboxes:
             boxes.message(message("door/1", b"shut"))
         assert len(box) == 2, "a sensor may say the same twice"
 
-    def test_a_function_that_comes_later_gets_what_the_broker_keeps(self) -> None:
-        """What others have seen is news to it."""
+    def test_function_added_later_receives_a_retained_message_that_others_have_seen(self) -> None:
         boxes = Mailboxes()
         one = boxes.open("one", topic="door/+")
         boxes.message(Deliver("door/1", b"shut", 1, True))
@@ -224,16 +207,14 @@ class TestMailboxes:
         boxes.message(Deliver("door/1", b"shut", 1, True))
         assert (len(one), len(two)) == (1, 1)
 
-    def test_known_topics_are_bounded(self) -> None:
-        """The one that was silent the longest is forgotten first."""
+    def test_topic_tracking_evicts_the_least_recently_used_topic(self) -> None:
         box = Mailbox()
         for number in (*range(TOPICS_KNOWN_MAX), 0, TOPICS_KNOWN_MAX):
             box.message(message(f"t/{number}"))
         assert len(box._latest) == TOPICS_KNOWN_MAX
         assert {"t/0", "t/1"} & box._latest.keys() == {"t/0"}
 
-    def test_a_copy_is_for_those_of_its_subscription(self) -> None:
-        """Where the broker says for which filter it sent one, the others wait for theirs."""
+    def test_message_with_subscription_filters_goes_only_to_those_subscriptions(self) -> None:
         boxes = Mailboxes()
         wide, narrow = boxes.open("wide", topic="hall/#"), boxes.open("narrow", topic="hall/+/energy")
         boxes.message(message("hall/7/energy"), ("hall/#",))
@@ -241,8 +222,7 @@ class TestMailboxes:
         boxes.message(message("hall/7/energy"), ("hall/+/energy",))
         assert (len(wide), len(narrow)) == (1, 1)
 
-    def test_the_network_thread_and_the_main_thread(self) -> None:
-        """Put and taken by two threads at once: nothing is doubled, and what is not taken was missed or waits."""
+    def test_concurrent_put_and_pop_account_for_every_message_once(self) -> None:
         boxes = Mailboxes()
         box = boxes.open("one", topic="a")
         count, taken = 5000, []

@@ -1,4 +1,4 @@
-"""The spool's file after an outage, and on systems with an old SQLite."""
+"""Shrinking the spool's file after an outage, and compatibility with old SQLite versions."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from tests.kit.spooled import accepted, batch, open_spool
 
 
 @pytest.mark.slow
-def test_the_file_shrinks_in_slices(tmp_path: Path) -> None:
-    """What an outage has filled is given back; some room stays for the batches to come."""
+def test_drained_file_shrinks_in_slices_and_keeps_some_free_space(tmp_path: Path) -> None:
     spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
     places = accepted(spool, *[batch(pad=400_000) for _ in range(60)])
     while spool.trim(places[0].epoch, places[-1].seq):
@@ -29,16 +28,15 @@ def test_the_file_shrinks_in_slices(tmp_path: Path) -> None:
     assert 15 << 20 < path.stat().st_size < 18 << 20
 
 
-def test_a_device_needs_no_new_sqlite() -> None:
-    """RHEL 8 has 3.26, Ubuntu 20.04 has 3.31: these words came later."""
+def test_device_code_uses_no_recent_sqlite_syntax() -> None:
+    """RHEL 8 has SQLite 3.26, and Ubuntu 20.04 has 3.31."""
     newer = re.compile(r"\biif\(|sqlite_schema|\bRETURNING\b|\bSTRICT\b|\bMATERIALIZED\b|\bFILTER \(|unixepoch\(")
     modules = [Path("edge_agent/spool_file.py"), *Path("edge_agent/spool").glob("*.py")]
     assert len(modules) > 5
     assert [path for path in modules if newer.search(path.read_text("utf-8"))] == []
 
 
-def test_the_authority_says_that_sqlite_is_too_old(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Before it has made a file."""
+def test_ca_rejects_an_old_sqlite_before_creating_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database.sqlite3, "sqlite_version_info", (3, 31, 1))
     with pytest.raises(StopError, match=r"needs SQLite 3\.35"):
         database.Store(tmp_path, create=True)

@@ -1,4 +1,4 @@
-"""`edgewater agent spool`: what waits, read beside the agent, without changing or locking anything."""
+"""`edgewater agent spool`: reading a spool's backlog without changing or locking it."""
 
 from __future__ import annotations
 
@@ -17,12 +17,11 @@ from tests.kit.spooled import DEVICE, accepted, batch, open_spool
 
 
 def contents(folder: Path) -> dict[str, bytes]:
-    """Every file of a folder but SQLite's shared memory, which readers of a live database keep their marks in."""
+    """Return the contents of a folder's files, except SQLite's shared-memory file, which readers also write to."""
     return {path.name: path.read_bytes() for path in folder.iterdir() if not path.name.endswith("-shm")}
 
 
-def test_what_waits_in_an_open_spool(tmp_path: Path) -> None:
-    """Epochs, streams, the oldest row and skip records are seen while it is open; the spool goes on as before."""
+def test_open_spool_shows_its_backlog_and_is_not_modified(tmp_path: Path) -> None:
     spool = open_spool(tmp_path, settings=SpoolSettings(bytes_max=2_000, policy="drop-oldest", compress=False))
     (first, *_) = accepted(spool, *(batch(float(number), rows=number) for number in range(1, 9)))
     accepted(spool, batch(1.0, priority=0, stream="alarms"))
@@ -44,8 +43,7 @@ def test_what_waits_in_an_open_spool(tmp_path: Path) -> None:
     spool.close()
 
 
-def test_a_closed_spool_is_read_as_it_is(tmp_path: Path) -> None:
-    """No file appears beside it, none changes; what is at or below the acknowledged seq does not wait."""
+def test_closed_spool_is_read_without_creating_or_changing_files(tmp_path: Path) -> None:
     spool = open_spool(tmp_path)
     (place,) = accepted(spool, batch(1.0))
     spool.trim(place.epoch, place.seq)
@@ -63,26 +61,22 @@ def test_a_closed_spool_is_read_as_it_is(tmp_path: Path) -> None:
         (172_800, "2 days ago"), (-120, "in 2 min"),
     ],
 )  # fmt: skip
-def test_a_time_is_told_in_the_largest_unit_of_which_there_are_two(seconds: int, text: str) -> None:
-    """A clock may have been ahead."""
+def test_duration_uses_the_largest_unit_that_fits_twice(seconds: int, text: str) -> None:
     assert _span(seconds) == text
 
 
-def test_sizes_are_told_in_bytes_below_ten_thousand() -> None:
-    """Above in KiB."""
+def test_size_is_shown_in_bytes_below_10000_and_in_kib_above() -> None:
     assert [_size(count) for count in (9_999, 10_000)] == ["9,999 bytes", "9.8 KiB"]
 
 
-def test_a_spool_is_found_below_a_folder(tmp_path: Path) -> None:
-    """A folder of spools shows each of them."""
+def test_spools_are_found_in_subfolders_up_to_the_given_depth(tmp_path: Path) -> None:
     for name in ("a", "b/c"):
         open_spool(tmp_path / name).close()
     assert spool_folders(tmp_path, 1) == [tmp_path / "a"]
     assert spool_folders(tmp_path, 2) == [tmp_path / "a", tmp_path / "b" / "c"]
 
 
-def test_what_is_no_spool(tmp_path: Path) -> None:
-    """A missing one, another program's file, text: one message each."""
+def test_missing_or_foreign_file_is_reported_as_an_error(tmp_path: Path) -> None:
     with pytest.raises(StopError, match="no spool at"):
         read_spool(tmp_path)
     (tmp_path / FILE_NAME).write_text("hello, this is no database at all" * 100)
@@ -90,8 +84,7 @@ def test_what_is_no_spool(tmp_path: Path) -> None:
         read_spool(tmp_path)
 
 
-def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """For people a line says that nothing waits, or what does; as JSON the same numbers."""
+def test_command_prints_the_backlog_as_text_and_as_json(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder = tmp_path / "spool"
     open_spool(folder).close()
     assert main(["agent", "spool", "--dir", str(folder)]) == 0
@@ -113,10 +106,9 @@ def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
     assert "give the folder that the agent has as --dir" in capsys.readouterr().err
 
 
-def test_the_spool_of_up_is_found(
+def test_command_defaults_to_the_spool_of_edgewater_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Where no settings name one, and an agent has none of its own here."""
     monkeypatch.chdir(tmp_path)
     open_spool(tmp_path / "edgewater-data" / "agent").close()
     assert main(["agent", "spool"]) == 0

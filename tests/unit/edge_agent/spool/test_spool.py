@@ -1,5 +1,4 @@
-"""The spool: what it accepts it keeps, in order, until an acknowledgement; what it cannot keep becomes a skip
-record."""
+"""The spool keeps accepted batches in order until they are acknowledged, and replaces lost ones with gap records."""
 
 from __future__ import annotations
 
@@ -24,12 +23,12 @@ MANY = 1000
 
 
 def messages(spool: Spool, epoch: int, seq: int = 1) -> list[tuple[int, int, bytes]]:
-    """(first, last, message) of everything the spool would send of `epoch` from `seq` on."""
+    """Return (first seq, last seq, message) for everything that the spool would send of `epoch` from `seq` on."""
     return [(held.seq_first, held.seq_last, held.message) for held in spool.read(epoch, seq, 1 << 30, MANY)]
 
 
 def values(spool: Spool, epoch: int) -> dict[int, float]:
-    """seq -> value of each batch of `epoch` that can still be read."""
+    """Return the value of each readable batch of `epoch`, by seq."""
     return {
         first: value_of(message)
         for first, _, message in messages(spool, epoch)
@@ -38,7 +37,7 @@ def values(spool: Spool, epoch: int) -> dict[int, float]:
 
 
 def skips(spool: Spool, epoch: int) -> list[tuple[Reason, list[Skipped]]]:
-    """Reason and list of each skip record of `epoch`."""
+    """Return the reason and the listed batches of each gap record of `epoch`."""
     found = []
     for _, _, message in messages(spool, epoch):
         header, rest = wire.decode_header(message)
@@ -48,15 +47,14 @@ def skips(spool: Spool, epoch: int) -> list[tuple[Reason, list[Skipped]]]:
 
 
 def damage(directory: Path, sql: str) -> None:
-    """Change a closed spool behind its back."""
+    """Corrupt a closed spool by modifying its database directly."""
     with sqlite3.connect(directory / FILE_NAME) as database:
         database.execute(sql)
     database.close()
 
 
 class TestAppend:
-    def test_seqs_count_from_one_in_one_epoch(self, tmp_path: Path) -> None:
-        """Batches of one priority get 1, 2, 3 in one epoch, over several appends, and read back as they were."""
+    def test_batches_of_one_priority_get_consecutive_seqs_from_one(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         places = accepted(spool, batch(1.0), batch(2.0)) + accepted(spool, batch(3.0))
         assert [place.seq for place in places] == [1, 2, 3]
@@ -64,8 +62,7 @@ class TestAppend:
         assert values(spool, epoch) == {1: 1.0, 2: 2.0, 3: 3.0}
         spool.close()
 
-    def test_a_message_carries_its_identity(self, tmp_path: Path) -> None:
-        """Device, epoch, seq, stream, rows, function and its version are in the message's header."""
+    def test_message_header_has_device_position_stream_and_function(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         new = NewBatch("alarms", 2, body([1.0, 2.0]), "siren", b"12345678", 0)
         (place,) = accepted(spool, new)
@@ -76,8 +73,7 @@ class TestAppend:
         assert header.function_version == b"12345678"
         spool.close()
 
-    def test_each_priority_has_an_epoch_of_its_own(self, tmp_path: Path) -> None:
-        """An epoch is made with the first batch of its priority, not before, and each is later than the last."""
+    def test_each_priority_gets_its_own_session_on_first_use(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         assert spool.epochs() == []
         low, high = accepted(spool, batch(1.0, priority=3), batch(2.0, priority=0))
@@ -88,8 +84,7 @@ class TestAppend:
         spool.close()
 
     @pytest.mark.parametrize("wrong", [batch(priority=4), batch(stream="no name"), batch(priority=-1)])
-    def test_a_wrong_batch_is_refused_alone(self, tmp_path: Path, wrong: NewBatch) -> None:
-        """A batch that can never be accepted gets a RejectError, its neighbours are accepted without a gap."""
+    def test_invalid_batch_is_rejected_without_leaving_a_gap(self, tmp_path: Path, wrong: NewBatch) -> None:
         spool = open_spool(tmp_path)
         first, refused, second = spool.append([batch(1.0), wrong, batch(2.0)])
         assert isinstance(refused, RejectError)
@@ -98,8 +93,7 @@ class TestAppend:
         assert (first.seq, second.seq) == (1, 2)
         spool.close()
 
-    def test_a_batch_over_the_limit_is_refused(self, tmp_path: Path) -> None:
-        """A batch longer than a message may be is refused for good, with both numbers."""
+    def test_oversized_batch_is_rejected_with_the_limit(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
         (refused,) = spool.append([batch(pad=limits.BATCH_BYTES_MAX)])
         assert isinstance(refused, RejectError)
@@ -107,8 +101,7 @@ class TestAppend:
         assert spool.epochs() == []
         spool.close()
 
-    def test_nothing_of_a_failed_transaction_remains(self, tmp_path: Path) -> None:
-        """A full disk refuses the whole group with RetryError; the seqs are used by the batches accepted later."""
+    def test_full_disk_rejects_the_whole_append_and_consumes_no_seqs(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
         accepted(spool, batch(1.0))
         (pages,) = spool._run("PRAGMA page_count").fetchone()
@@ -122,9 +115,7 @@ class TestAppend:
         assert values(spool, place.epoch) == {1: 1.0, 2: 4.0}
         spool.close()
 
-    def test_a_full_disk_does_not_hinder_trimming(self, tmp_path: Path) -> None:
-        """With no page left to grow, an acknowledgement still frees what it covers, and then batches are accepted
-        again."""
+    def test_trim_works_on_a_full_disk_and_frees_space(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
         (place,) = accepted(spool, batch(1.0, pad=100_000))
         (pages,) = spool._run("PRAGMA page_count").fetchone()
@@ -137,8 +128,7 @@ class TestAppend:
 
 
 class TestReopen:
-    def test_a_reopened_spool_makes_a_new_epoch(self, tmp_path: Path) -> None:
-        """After closing, old epochs are only drained; new batches begin at seq 1 of a later epoch."""
+    def test_reopened_spool_appends_to_a_new_session(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         (old,) = accepted(spool, batch(1.0))
         spool.close()
@@ -149,8 +139,7 @@ class TestReopen:
         assert values(spool, old.epoch) == {1: 1.0}
         spool.close()
 
-    def test_epochs_count_upwards_although_the_clock_goes_back(self, tmp_path: Path) -> None:
-        """A clock that falls back a year does not make an epoch that looks older than one before it."""
+    def test_epochs_increase_even_if_the_clock_goes_back(self, tmp_path: Path) -> None:
         clock = ManualClock()
         created = []
         for _ in range(3):
@@ -160,8 +149,7 @@ class TestReopen:
             clock.jump(-365 * 86_400)
         assert created == sorted(set(created))
 
-    def test_epochs_count_upwards_after_all_were_forgotten(self, tmp_path: Path) -> None:
-        """The last creation time is kept apart from the epochs, so that forgetting them does not forget it."""
+    def test_epochs_increase_after_all_sessions_were_deleted(self, tmp_path: Path) -> None:
         clock = ManualClock()
         spool = open_spool(tmp_path, clock=clock)
         (first,) = accepted(spool, batch())
@@ -173,8 +161,7 @@ class TestReopen:
         assert epoch_created_s(accepted(spool, batch())[0].epoch) > epoch_created_s(first.epoch)
         spool.close()
 
-    def test_copies_never_share_an_epoch(self, tmp_path: Path) -> None:
-        """A spool and its copy, both opened, append under different epochs: no seq is used for two batches."""
+    def test_spool_and_its_copy_use_different_epochs(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path / "a")
         accepted(spool, batch(1.0))
         spool.close()
@@ -184,8 +171,7 @@ class TestReopen:
         one.close()
         two.close()
 
-    def test_a_watermark_outlives_the_process(self, tmp_path: Path) -> None:
-        """What was trimmed stays trimmed, and the epoch's acknowledged seq and last seq are known after a restart."""
+    def test_acknowledged_seq_survives_a_restart(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         (place, *_) = accepted(spool, batch(1.0), batch(2.0), batch(3.0))
         spool.trim(place.epoch, 2)
@@ -197,8 +183,7 @@ class TestReopen:
         assert (spool.batches, spool.drained) == (1, False)
         spool.close()
 
-    def test_a_drained_epoch_is_known_until_it_is_forgotten(self, tmp_path: Path) -> None:
-        """An empty epoch of an earlier opening is still there to be closed; only drained, old ones are forgotten."""
+    def test_drained_session_is_kept_until_it_is_deleted(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         (place,) = accepted(spool, batch())
         with pytest.raises(RejectError, match="not to be forgotten"):
@@ -216,8 +201,7 @@ class TestReopen:
 
 
 class TestNewEpochs:
-    def test_what_was_never_sent_gets_a_number_of_the_present(self, tmp_path: Path) -> None:
-        """Order, skip records and what is damaged stay; what comes goes on behind it, also after a restart."""
+    def test_renumbering_gives_a_current_epoch_and_preserves_order_and_gaps(self, tmp_path: Path) -> None:
         clock = ManualClock()
         settings = SpoolSettings(compress=False, ledger=True, bytes_max=6000, policy="drop-oldest")
         spool = open_spool(tmp_path, clock=clock, settings=settings)
@@ -240,10 +224,10 @@ class TestNewEpochs:
         assert spool.properties("clock:") == {"clock:x": "1"}
         spool.close()
 
-    def test_more_than_can_be_written_at_once_keeps_its_epoch(
+    def test_renumbering_too_many_bytes_fails_and_changes_nothing(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """Nobody waits for minutes while an SD card writes everything anew; then nothing is changed."""
+        """Rewriting a large spool on an SD card would block the agent for minutes."""
         monkeypatch.setattr("edge_agent.spool.batch_rewriting.RENEWED_BYTES_MAX", 100)
         spool = open_spool(tmp_path)
         (place,) = accepted(spool, batch(1.0))
@@ -252,8 +236,7 @@ class TestNewEpochs:
         assert (values(spool, place.epoch), spool.properties("clock:")) == ({1: 1.0}, {})
         spool.close()
 
-    def test_an_epoch_that_was_ended_gets_no_batch(self, tmp_path: Path) -> None:
-        """The next batch of its priority begins another one; the old one can be forgotten when it is drained."""
+    def test_ended_session_gets_no_more_batches_and_can_be_deleted_once_drained(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         (first,) = accepted(spool, batch(1.0))
         spool.end(first.epoch)
@@ -266,9 +249,7 @@ class TestNewEpochs:
 
 
 class TestTrim:
-    def test_trimming_goes_in_slices(self, tmp_path: Path) -> None:
-        """One call deletes 256 messages at most and says whether more are left; the acknowledged seq counts from the
-        first."""
+    def test_trim_deletes_256_messages_per_call_and_reports_whether_more_remain(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         (place, *_) = accepted(spool, *(batch(float(i)) for i in range(600)))
         more = [spool.trim(place.epoch, 599), spool.trim(place.epoch, 599), spool.trim(place.epoch, 599)]
@@ -277,8 +258,7 @@ class TestTrim:
         assert spool.counts.trimmed_batches == 599
         spool.close()
 
-    def test_a_lower_watermark_changes_nothing(self, tmp_path: Path) -> None:
-        """An acknowledgement never goes back, and one above the last seq counts as the last seq."""
+    def test_acknowledged_seq_never_decreases_or_exceeds_the_last_seq(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         (place, *_) = accepted(spool, batch(1.0), batch(2.0), batch(3.0))
         spool.trim(place.epoch, 2)
@@ -289,8 +269,7 @@ class TestTrim:
         assert accepted(spool, batch(4.0))[0].seq == 4
         spool.close()
 
-    def test_the_file_does_not_grow_under_steady_traffic(self, tmp_path: Path) -> None:
-        """Pages of trimmed batches are used again: ten times as many batches do not make the file larger."""
+    def test_file_does_not_grow_under_steady_traffic(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
         sizes = []
         for _ in range(10):
@@ -305,12 +284,11 @@ class TestTrim:
 class TestOverflow:
     @staticmethod
     def small(tmp_path: Path, policy: str) -> Spool:
-        """A spool for about ten batches of 1,000 bytes."""
+        """Open a spool that holds about ten batches of 1,000 bytes."""
         settings = SpoolSettings(bytes_max=13_500, policy=policy, compress=False)
         return open_spool(tmp_path, settings=settings)
 
-    def test_reject_keeps_what_there_is(self, tmp_path: Path) -> None:
-        """Policy reject answers RetryError without dropping; after an acknowledgement there is room again."""
+    def test_reject_policy_drops_nothing_and_accepts_again_after_a_trim(self, tmp_path: Path) -> None:
         spool = self.small(tmp_path, "reject")
         answers = spool.append([batch(float(i), pad=1000) for i in range(15)])
         refused = [answer for answer in answers if isinstance(answer, RetryError)]
@@ -323,8 +301,7 @@ class TestOverflow:
         assert spool.counts.dropped_batches == 0
         spool.close()
 
-    def test_no_batch_overtakes_another_of_its_function(self, tmp_path: Path) -> None:
-        """What comes after a batch without room waits with it; other functions and priorities go on."""
+    def test_blocked_batch_holds_back_only_later_batches_of_its_function_and_priority(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False, bytes_max=4000))
         accepted(spool, batch(0.0, pad=2500))
         others = dataclasses.replace(batch(3.0), function="level")
@@ -332,8 +309,7 @@ class TestOverflow:
         assert [isinstance(answer, RetryError) for answer in answers] == [True, True, False, False]
         spool.close()
 
-    def test_drop_oldest_leaves_skip_records(self, tmp_path: Path) -> None:
-        """Policy drop-oldest drops no more than it must, oldest first; one skip record says which, with their rows."""
+    def test_drop_oldest_drops_the_minimum_and_writes_a_gap_record(self, tmp_path: Path) -> None:
         spool = self.small(tmp_path, "drop-oldest")
         places = accepted(spool, *(batch(float(i), pad=1000, rows=1) for i in range(15)))
         epoch = places[0].epoch
@@ -346,8 +322,7 @@ class TestOverflow:
         assert spool.bytes <= 13_500
         spool.close()
 
-    def test_what_is_under_way_is_not_dropped(self, tmp_path: Path) -> None:
-        """Batches that were sent already are kept, since most of them will arrive; later ones are dropped instead."""
+    def test_batches_in_flight_are_not_dropped(self, tmp_path: Path) -> None:
         spool = self.small(tmp_path, "drop-oldest")
         (place, *_) = accepted(spool, *(batch(float(i), pad=1000) for i in range(10)))
         spool.protect({place.epoch: 4})
@@ -356,8 +331,7 @@ class TestOverflow:
         assert [item.seq for item in skips(spool, place.epoch)[0][1]] == [5, 6]
         spool.close()
 
-    def test_drop_lowest_priority_spares_the_important(self, tmp_path: Path) -> None:
-        """Policy drop-lowest-priority drops the least important first, and never for a less important batch."""
+    def test_drop_lowest_priority_never_drops_a_higher_priority(self, tmp_path: Path) -> None:
         spool = self.small(tmp_path, "drop-lowest-priority")
         (low, *_) = accepted(spool, *(batch(float(i), pad=1000, priority=3) for i in range(5)))
         (high, *_) = accepted(spool, *(batch(float(i), pad=1000, priority=0) for i in range(8)))
@@ -370,8 +344,7 @@ class TestOverflow:
         spool.close()
 
     @pytest.mark.parametrize("pad", [4000, 1900])
-    def test_nothing_is_dropped_for_a_batch_that_has_no_room_even_so(self, tmp_path: Path, pad: int) -> None:
-        """Neither where all that may go is too little, nor where the record of what went takes the rest."""
+    def test_nothing_is_dropped_if_the_batch_still_would_not_fit(self, tmp_path: Path, pad: int) -> None:
         spool = open_spool(
             tmp_path, settings=SpoolSettings(compress=False, bytes_max=10_000, policy="drop-lowest-priority")
         )
@@ -386,8 +359,7 @@ class TestOverflow:
         spool.close()
 
     @pytest.mark.slow
-    def test_skip_records_are_bounded(self, tmp_path: Path) -> None:
-        """Dropping for ever does not fill the spool with skip records: the oldest lose their lists and are joined."""
+    def test_gap_records_are_compacted_under_continuous_overflow(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(bytes_max=9000, policy="drop-oldest", compress=False))
         streams = [f"s{number}" for number in range(300)]
         for number in range(1200):
@@ -401,8 +373,7 @@ class TestOverflow:
 
 
 class TestDamage:
-    def test_a_damaged_batch_becomes_a_skip_record(self, tmp_path: Path) -> None:
-        """A message that is not what was written is replaced by a skip record with its rows; others are kept."""
+    def test_corrupt_batch_becomes_a_gap_record_with_its_row_count(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         (place, *_) = accepted(spool, batch(1.0), batch(2.0, rows=7), batch(3.0))
         spool.close()
@@ -418,8 +389,7 @@ class TestDamage:
         spool.close()
 
     @pytest.mark.parametrize(("lost", "gap"), [("seq_first IN (2, 3)", (2, 3)), ("seq_first = 1", (1, 1))])
-    def test_rows_that_are_gone_become_a_skip_record(self, tmp_path: Path, lost: str, gap: tuple[int, int]) -> None:
-        """Seqs that the file has no message for any more are skipped, though nobody knows what was in them."""
+    def test_missing_rows_become_a_gap_record(self, tmp_path: Path, lost: str, gap: tuple[int, int]) -> None:
         spool = open_spool(tmp_path)
         (place, *_) = accepted(spool, *(batch(float(i)) for i in range(5)))
         spool.close()
@@ -431,8 +401,7 @@ class TestDamage:
         assert skips(spool, place.epoch) == [(Reason.DAMAGED, [])]
         spool.close()
 
-    def test_a_row_of_no_epoch_is_a_hole_in_its_own(self, tmp_path: Path) -> None:
-        """A flipped bit in a row's header makes its epoch text or NULL: its batch is skipped, the others go on."""
+    def test_row_with_a_corrupt_epoch_becomes_a_gap_in_its_session(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         epoch = accepted(spool, *(batch(float(n), rows=7) for n in range(3)))[0].epoch
         spool.close()
@@ -443,8 +412,7 @@ class TestDamage:
         assert spool.counts.damaged_batches == 1
         spool.close()
 
-    def test_an_epoch_that_is_no_number_stops_the_agent(self, tmp_path: Path) -> None:
-        """A flipped bit in the schema text lets SQLite read NULL where numbers are; nothing is built on that."""
+    def test_non_numeric_epoch_in_the_session_table_raises_stop_error(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         accepted(spool, batch(1.0))
         spool.close()
@@ -452,8 +420,7 @@ class TestDamage:
         with pytest.raises(StopError, match="an epoch is not a number"):
             open_spool(tmp_path)
 
-    def test_a_damaged_skip_record_still_skips(self, tmp_path: Path) -> None:
-        """A skip record that was damaged is made anew without its list; the reason is then damage."""
+    def test_corrupt_gap_record_is_rewritten_without_its_list(self, tmp_path: Path) -> None:
         spool = TestOverflow.small(tmp_path, "drop-oldest")
         (place, *_) = accepted(spool, *(batch(float(i), pad=1000) for i in range(15)))
         ((_, listed),) = skips(spool, place.epoch)
@@ -465,8 +432,7 @@ class TestDamage:
         assert skips(spool, place.epoch) == [(Reason.DAMAGED, [])]
         spool.close()
 
-    def test_a_damaged_database_stops_the_agent(self, tmp_path: Path) -> None:
-        """When SQLite itself finds the file damaged, the error says what a person can do."""
+    def test_corrupt_database_raises_stop_error_with_recovery_advice(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
         accepted(spool, *(batch(pad=3000) for _ in range(50)))
         spool.close()
@@ -478,8 +444,7 @@ class TestDamage:
 
 
 class TestRead:
-    def test_reading_keeps_to_bytes_and_count(self, tmp_path: Path) -> None:
-        """At most so many bytes and messages, yet one in any case, from the message that covers the seq asked for."""
+    def test_read_respects_byte_and_count_limits_but_returns_at_least_one_message(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
         (place, *_) = accepted(spool, *(batch(float(i), pad=1000) for i in range(10)))
         size = place.bytes
@@ -489,9 +454,8 @@ class TestRead:
         assert spool.read(place.epoch, 11, 1 << 20, MANY) == []
         spool.close()
 
-    def test_reading_inside_a_skip_record_gives_all_of_it(self, tmp_path: Path) -> None:
-        """A skip record that was joined after a part of it was sent is sent as a whole; the dedup state takes the new
-        part."""
+    def test_read_from_inside_a_gap_record_returns_the_whole_record(self, tmp_path: Path) -> None:
+        """A record may be merged after a part of it was sent. Deduplication then accepts only the new part."""
         spool = TestOverflow.small(tmp_path, "drop-oldest")
         (place, *_) = accepted(spool, *(batch(float(i), pad=1000) for i in range(15)))
         ((_, listed),) = skips(spool, place.epoch)
@@ -501,16 +465,14 @@ class TestRead:
 
 
 class TestFile:
-    def test_two_processes_cannot_share_a_spool(self, tmp_path: Path) -> None:
-        """The second opening fails at once, and says so; after closing it succeeds."""
+    def test_second_open_fails_until_the_first_is_closed(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         with pytest.raises(StopError, match="in use by another process"):
             open_spool(tmp_path)
         spool.close()
         open_spool(tmp_path).close()
 
-    def test_a_newer_version_is_left_alone(self, tmp_path: Path) -> None:
-        """A spool of a version this program does not know is refused, untouched."""
+    def test_spool_of_a_newer_version_is_rejected_and_left_unchanged(self, tmp_path: Path) -> None:
         open_spool(tmp_path).close()
         damage(tmp_path, f"PRAGMA user_version = {VERSION + 1}")
         before = (tmp_path / FILE_NAME).read_bytes()
@@ -518,39 +480,34 @@ class TestFile:
             open_spool(tmp_path)
         assert (tmp_path / FILE_NAME).read_bytes() == before
 
-    def test_a_file_that_is_no_database(self, tmp_path: Path) -> None:
-        """Any other file in the spool's place is refused by its first bytes, and the folder stays usable."""
+    def test_file_that_is_not_sqlite_is_rejected(self, tmp_path: Path) -> None:
         (tmp_path / FILE_NAME).write_bytes(b"not a database, but long enough to look at")
         with pytest.raises(StopError, match="not an SQLite file"):
             open_spool(tmp_path)
         (tmp_path / FILE_NAME).unlink()
         open_spool(tmp_path).close()
 
-    def test_another_programs_database(self, tmp_path: Path) -> None:
-        """An SQLite file that is no spool is refused."""
+    def test_database_of_another_program_is_rejected(self, tmp_path: Path) -> None:
         damage(tmp_path, "CREATE TABLE notes (text)")
         with pytest.raises(StopError, match="another program's"):
             open_spool(tmp_path)
 
-    def test_another_devices_spool(self, tmp_path: Path) -> None:
-        """A spool keeps its device's name: opened for another it says which."""
+    def test_spool_of_another_device_is_rejected_with_its_owner(self, tmp_path: Path) -> None:
         open_spool(tmp_path).close()
         with pytest.raises(StopError, match=f"belongs to device '{DEVICE}'"):
             open_spool(tmp_path, device="other")
 
-    def test_a_folder_that_cannot_be_made(self, tmp_path: Path) -> None:
-        """A path below a file is refused with the system's reason."""
+    def test_folder_that_cannot_be_created_raises_stop_error(self, tmp_path: Path) -> None:
         (tmp_path / "file").write_text("")
         with pytest.raises(StopError, match="cannot be used"):
             open_spool(tmp_path / "file" / "spool")
 
-    def test_the_lock_file_is_beside_the_spool(self, tmp_path: Path) -> None:
-        """The lock is a file of its own: SQLite's own locks are dropped when any handle of its file is closed."""
+    def test_lock_is_a_separate_file(self, tmp_path: Path) -> None:
+        """Closing any descriptor of the database file would release SQLite's own locks."""
         open_spool(tmp_path).close()
         assert {LOCK_NAME, FILE_NAME} <= {path.name for path in tmp_path.iterdir()}
 
-    def test_commits_are_synced(self, tmp_path: Path) -> None:
-        """WAL and synchronous=FULL are what the promise rests on."""
+    def test_spool_uses_wal_with_full_sync(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         assert spool._run("PRAGMA journal_mode").fetchone() == ("wal",)
         assert spool._run("PRAGMA synchronous").fetchone() == (2,)
@@ -558,8 +515,7 @@ class TestFile:
 
 
 class TestLedger:
-    def test_the_ledger_keeps_what_was_trimmed(self, tmp_path: Path) -> None:
-        """With `ledger` on, every accepted message can be read in order, also while the spool is open."""
+    def test_ledger_keeps_trimmed_batches_and_is_readable_while_the_spool_is_open(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(ledger=True))
         (place, *_) = accepted(spool, batch(1.0), batch(2.0))
         sent = [message for _, _, message in messages(spool, place.epoch)]
@@ -568,22 +524,19 @@ class TestLedger:
         spool.close()
         assert list(read_ledger(tmp_path / FILE_NAME)) == sent
 
-    def test_without_the_setting_there_is_none(self, tmp_path: Path) -> None:
-        """The ledger is off by default, since it grows without bound."""
+    def test_ledger_is_empty_by_default(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         accepted(spool, batch())
         spool.close()
         assert list(read_ledger(tmp_path)) == []
 
-    def test_no_spool_no_ledger(self, tmp_path: Path) -> None:
-        """A wrong path is an error that names it, and makes no file."""
+    def test_read_ledger_of_a_missing_spool_fails_and_creates_no_file(self, tmp_path: Path) -> None:
         with pytest.raises(StopError, match="no spool at"):
             list(read_ledger(tmp_path))
         assert list(tmp_path.iterdir()) == []
 
 
-def test_batches_are_accepted_together_with_properties(tmp_path: Path) -> None:
-    """Followers come right behind their batch, in its transaction, and so do the properties; all or nothing."""
+def test_batch_followers_and_properties_are_appended_atomically(tmp_path: Path) -> None:
     spool = open_spool(tmp_path, settings=SpoolSettings(bytes_max=8_000, compress=False))
     unit = dataclasses.replace(batch(1.0), followers=(batch(2.0), batch(3.0)), properties={"replay:a": "1"})
     (place,) = accepted(spool, unit)

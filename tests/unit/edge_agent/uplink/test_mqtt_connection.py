@@ -1,4 +1,4 @@
-"""The agent's MQTT connection against a broker of a few lines that grants and refuses what the test says."""
+"""The agent's MQTT connection, tested against a minimal fake broker."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ CONNACK_TAKES_3 = b"\x20\x06\x00\x00\x03\x21\x00\x03"
 
 
 class FewLines:
-    """A broker for one client: CONNACK, SUBACK by `refused`, and PUBLISH on demand."""
+    """A minimal broker for one client. It sends CONNACK, denies the filters in `refused`, and publishes on demand."""
 
     def __init__(self, refused: set[str]) -> None:
         self.refused = refused
@@ -72,7 +72,7 @@ class FewLines:
             client.close()
 
     def publish(self, topic: str, payload: bytes) -> None:
-        """A message, QoS 0."""
+        """Send a message with QoS 0."""
         assert self._client is not None
         body = struct.pack("!H", len(topic.encode())) + topic.encode() + payload
         left, length = len(body), bytearray()
@@ -82,7 +82,6 @@ class FewLines:
         self._client.sendall(b"\x30" + length + body)
 
     def close(self) -> None:
-        """End it."""
         if self._client is not None:
             with contextlib.suppress(OSError):
                 self._client.shutdown(socket.SHUT_RDWR)
@@ -91,7 +90,7 @@ class FewLines:
 
 
 class Bench:
-    """A connection to a broker of a few lines, with what it delivers."""
+    """A connection to the fake broker, together with the events and messages that it delivers."""
 
     def __init__(self, refused: set[str]) -> None:
         self.broker = FewLines(refused)
@@ -104,13 +103,13 @@ class Bench:
         self.connection.start()
 
     def event(self) -> Event:
-        """The next event."""
+        """Wait for the next event and return it."""
         return self.events.get(timeout=DEADLINE_S)
 
 
 @pytest.fixture
 def bench(request: Any) -> Iterator[Bench]:
-    """A connection; the marked topics are refused."""
+    """Provide a connection to a broker that denies certain topics."""
     found = Bench(set(getattr(request, "param", ())))
     yield found
     found.connection.close()
@@ -118,8 +117,7 @@ def bench(request: Any) -> Iterator[Bench]:
 
 
 @pytest.mark.parametrize("bench", [["secret/#"]], indirect=True)
-def test_a_refused_topic_is_no_end_of_the_connection(bench: Bench) -> None:
-    """The answer says which filter, and why; the connection goes on, and other topics too."""
+def test_denied_function_topic_is_reported_and_the_connection_stays_open(bench: Bench) -> None:
     assert isinstance(bench.event(), Connected)
     bench.connection.listen(("secret/#",))
     bench.connection.listen(("secret/#", "open/+"))
@@ -136,17 +134,14 @@ def test_a_refused_topic_is_no_end_of_the_connection(bench: Bench) -> None:
     assert event.payload == b"still here"
 
 
-def test_messages_for_functions_do_not_wait_for_events(bench: Bench) -> None:
-    """What comes on a function's topic goes to `take` at once, and is no event."""
+def test_function_messages_go_to_the_callback_and_not_the_event_queue(bench: Bench) -> None:
     assert isinstance(bench.event(), Connected)
     bench.broker.publish("open/a", b"1")
     assert bench.taken.get(timeout=DEADLINE_S) == ("open/a", b"1", False, ())
     assert bench.events.empty()
 
 
-def test_a_message_of_any_size_takes_little_memory(bench: Bench) -> None:
-    """Of 32 MiB the beginning is kept, too long for any function; what is too long for acknowledgements is cut to that;
-    the connection goes on."""
+def test_huge_message_is_truncated_and_the_connection_stays_open(bench: Bench) -> None:
     assert isinstance(bench.event(), Connected)
     bench.broker.publish("open/a", bytes(32 << 20))
     topic, taken, _, _ = bench.taken.get(timeout=DEADLINE_S)
@@ -162,8 +157,7 @@ def test_a_message_of_any_size_takes_little_memory(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("bench", [["edgewater/ack/d"]], indirect=True)
-def test_the_devices_own_topic_refused(bench: Bench) -> None:
-    """Without acknowledgements nothing works: the connection ends and says so."""
+def test_denied_acknowledgement_topic_ends_the_connection(bench: Bench) -> None:
     event = bench.event()
     assert isinstance(event, Disconnected)
     assert "subscription to edgewater/ack/d refused" in event.reason
@@ -171,7 +165,7 @@ def test_the_devices_own_topic_refused(bench: Bench) -> None:
 
 @contextlib.contextmanager
 def connected_by_mqtt_5() -> Iterator[tuple[Connection, socket.socket]]:
-    """A connection, and the broker's end of it."""
+    """Provide an MQTT 5 connection and the broker's end of its socket."""
     events: queue.Queue[Event] = queue.Queue()
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(DEADLINE_S)
@@ -190,8 +184,7 @@ def connected_by_mqtt_5() -> Iterator[tuple[Connection, socket.socket]]:
         connection.close()
 
 
-def test_no_more_in_flight_than_the_broker_takes() -> None:
-    """Its Receive Maximum counts from the first message on; the next one goes with a PUBACK."""
+def test_messages_in_flight_respect_the_brokers_receive_maximum() -> None:
     with connected_by_mqtt_5() as (connection, client):
         for number in range(10):
             assert connection.publish("a", b"%d" % number)
@@ -206,15 +199,13 @@ def test_no_more_in_flight_than_the_broker_takes() -> None:
         assert client.recv(1000)[-1:] == b"3"
 
 
-def test_subscriptions_are_numbered_where_the_broker_can_tell_them_apart() -> None:
-    """By MQTT 5 a SUBSCRIBE has a Subscription Identifier."""
+def test_mqtt5_subscribe_carries_a_subscription_identifier() -> None:
     with connected_by_mqtt_5() as (connection, client):
         connection.listen(("open/+",))
         assert client.recv(1000)[4:] == b"\x02\x0b\x01\x00\x06open/+\x01"
 
 
-def test_after_the_end_nothing_is_asked(bench: Bench) -> None:
-    """A subscription on a connection that has ended does no harm."""
+def test_listen_after_disconnect_sends_nothing(bench: Bench) -> None:
     assert isinstance(bench.event(), Connected)
     bench.broker.close()
     assert isinstance(bench.event(), Disconnected)

@@ -1,4 +1,4 @@
-"""The uplink's decisions: hello, positions, window, stalls, acknowledgements, closes."""
+"""The send window, the reconnect policy and clone detection."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ E1, E2, E3 = 1 << 33, 2 << 33, 3 << 33
 
 
 def uplink(unacked_bytes_max: int = 1000, stall_s: float = 2.0) -> Uplink:
-    """An uplink whose nonces are 1, 2, 3 ..."""
+    """Return a send window whose nonces are 1, 2, 3 and so on."""
     numbers = itertools.count(1)
     settings = UplinkSettings(unacked_bytes_max, stall_s)
     return Uplink(settings, random.Random(7), lambda: next(numbers).to_bytes(8, "big"))
 
 
 def answer(found: Uplink, hello: Hello, *marks: tuple[int, int], now_s: float = 0.0) -> list[tuple[int, int]]:
-    """The bridge's acknowledgements for the connection of `hello`."""
+    """Deliver a bridge's acknowledgements for the connection of `hello`."""
     return found.received(make_acknowledgement(hello.nonce, marks, 0), now_s)
 
 
 def send_all(found: Uplink, size: int = 100, now_s: float = 0.0) -> list[tuple[int, int]]:
-    """Send while something is wanted; (epoch, seq) of each."""
+    """Send as much as the window allows, and return the (epoch, seq) of each message."""
     sent = []
     while (wanted := found.next_read()) is not None and (wanted.bytes_max >= size or wanted.alone):
         found.sent(wanted.epoch, wanted.seq, size, now_s)
@@ -39,8 +39,7 @@ def send_all(found: Uplink, size: int = 100, now_s: float = 0.0) -> list[tuple[i
 
 
 class TestHello:
-    def test_it_names_what_is_held(self) -> None:
-        """Each epoch with its first held seq: of an empty one of this opening, the next it will make."""
+    def test_hello_lists_each_epoch_with_its_first_unacknowledged_seq(self) -> None:
         found = uplink()
         found.hold(E1, 1, acknowledged=4, last_seq=9)
         found.appended(E2, 1, 1)
@@ -49,8 +48,8 @@ class TestHello:
         answer(found, hello, (E1, 4), (E2, 1))
         assert found.connected(1.0).epochs == (HeldEpoch(E1, 5, True), HeldEpoch(E2, 2, True))
 
-    def test_a_drained_old_epoch_is_named_before_it_is_closed(self) -> None:
-        """Where the log was set back since, the bridge learns what is lost; it is closed when that is recorded."""
+    def test_drained_session_is_listed_in_a_hello_before_it_is_closed(self) -> None:
+        """If the log was truncated, this lets the bridge record what was lost."""
         found = uplink()
         found.hold(E1, 1, acknowledged=9, last_seq=9)
         hello = found.connected(0.0)
@@ -62,8 +61,7 @@ class TestHello:
         assert found.closable() == [(E1, 9)]
         assert found.stall_at_s() is None
 
-    def test_each_connection_has_its_own_nonce(self) -> None:
-        """A new connection says another nonce; a stall on the same connection repeats it."""
+    def test_nonce_changes_with_each_connection_but_not_on_a_stall(self) -> None:
         found = uplink()
         first = found.connected(0.0)
         again = found.stalled(10.0)
@@ -71,8 +69,7 @@ class TestHello:
         assert again.nonce == first.nonce
         assert found.connected(11.0).nonce != first.nonce
 
-    def test_more_epochs_than_fit(self) -> None:
-        """Epochs of this opening are always named, then the oldest; the others wait."""
+    def test_full_hello_lists_active_sessions_first_and_then_the_oldest(self) -> None:
         found = uplink()
         for number in range(1, 101):
             found.hold(number << 33, 1, 0, 1)
@@ -83,31 +80,27 @@ class TestHello:
 
 
 class TestSending:
-    def test_nothing_is_sent_before_an_answer(self) -> None:
-        """Neither before a connection nor before a bridge has answered its hello."""
+    def test_nothing_is_sent_before_a_bridge_responds(self) -> None:
         found = uplink()
         found.appended(E1, 1, 1)
         assert found.next_read() is None
         found.connected(0.0)
         assert found.next_read() is None
 
-    def test_sending_goes_on_at_watermark_plus_one(self) -> None:
-        """The first answer to a hello sets the position; what is durable already is reported to be trimmed."""
+    def test_sending_resumes_after_the_acknowledged_seq(self) -> None:
         found = uplink()
         found.hold(E1, 1, acknowledged=0, last_seq=9)
         hello = found.connected(0.0)
         assert answer(found, hello, (E1, 6)) == [(E1, 6)]
         assert send_all(found) == [(E1, 7), (E1, 8), (E1, 9)]
 
-    def test_a_new_epoch_needs_no_answer_of_its_own(self) -> None:
-        """An epoch begun on an answered connection is sent at once: the bridge can only know nothing of it."""
+    def test_new_session_is_sent_without_its_own_response(self) -> None:
         found = uplink()
         answer(found, found.connected(0.0))
         found.appended(E1, 1, 1)
         assert send_all(found) == [(E1, 1)]
 
-    def test_a_new_epoch_that_was_sent_needs_an_answer_after_a_reconnect(self) -> None:
-        """What was sent may or may not have arrived: the position is the answer's, not 1."""
+    def test_session_that_was_sent_needs_a_response_after_a_reconnect(self) -> None:
         found = uplink()
         answer(found, found.connected(0.0))
         found.appended(E1, 1, 1)
@@ -119,8 +112,7 @@ class TestSending:
         found.appended(E1, 1, 2)
         assert send_all(found) == [(E1, 2)]
 
-    def test_the_order_is_priority_then_age_then_seq(self) -> None:
-        """The most important priority first, in it the older epoch, in it the seqs in order."""
+    def test_send_order_is_priority_then_epoch_then_seq(self) -> None:
         found = uplink(10_000)
         found.hold(E1, 2, 0, 1)
         found.hold(E3, 1, 0, 1)
@@ -128,8 +120,7 @@ class TestSending:
         answer(found, found.connected(0.0), (E1, 0), (E2, 0), (E3, 0))
         assert send_all(found) == [(E2, 1), (E2, 2), (E3, 1), (E1, 1)]
 
-    def test_the_window_bounds_unacknowledged_bytes(self) -> None:
-        """No more than unacked_bytes_max are under way; an acknowledgement makes room for as much as it covers."""
+    def test_window_limits_unacknowledged_bytes(self) -> None:
         found = uplink(1000)
         found.hold(E1, 1, 0, 100)
         hello = found.connected(0.0)
@@ -139,8 +130,7 @@ class TestSending:
         answer(found, hello, (E1, 3))
         assert [seq for _, seq in send_all(found)] == [11, 12, 13]
 
-    def test_one_message_is_always_allowed(self) -> None:
-        """A message larger than the window goes alone, when nothing else is under way."""
+    def test_message_larger_than_the_window_is_sent_alone(self) -> None:
         found = uplink(1000)
         found.hold(E1, 1, 0, 2)
         hello = found.connected(0.0)
@@ -155,8 +145,7 @@ class TestSending:
 
 
 class TestAcknowledgements:
-    def test_an_invitation_is_followed_at_once_and_everything_is_sent_again(self) -> None:
-        """A new bridge has taken up the shard while this one had backed off; what was lost with the old one comes."""
+    def test_invitation_triggers_an_immediate_hello_and_a_resend(self) -> None:
         found = uplink()
         found.appended(7, 0, 1)
         found.appended(7, 0, 2)
@@ -179,41 +168,35 @@ class TestAcknowledgements:
         assert (read.epoch, read.seq) == (7, 2)
         assert found.invited(22.1) is not None
 
-    def test_an_invitation_without_a_connection_is_nothing(self) -> None:
-        """The hello on connect is said anyway."""
+    def test_invitation_without_a_connection_is_ignored(self) -> None:
         assert uplink().invited(0.0) is None
 
-    def test_another_nonce_is_ignored(self) -> None:
-        """An acknowledgement that answers another connection moves nothing."""
+    def test_acknowledgement_with_another_nonce_is_ignored(self) -> None:
         found = uplink()
         found.hold(E1, 1, 0, 5)
         found.connected(0.0)
         assert found.received(make_acknowledgement(b"\xff" * 8, ((E1, 5),), 0), 0.0) == []
         assert found.next_read() is None
 
-    def test_a_lower_watermark_moves_nothing(self) -> None:
-        """What is trimmed stays trimmed: after a hello a lower acknowledged seq sets the position to the first seq
-        held."""
+    def test_lower_acknowledged_seq_does_not_rewind_the_position(self) -> None:
         found = uplink()
         found.hold(E1, 1, acknowledged=4, last_seq=5)
         hello = found.connected(0.0)
         assert answer(found, hello, (E1, 2)) == []
         assert send_all(found) == [(E1, 5)]
 
-    def test_a_watermark_above_all_counts_as_the_last(self) -> None:
-        """An image restored from a backup learns that the original got further: it is drained, no more."""
+    def test_acknowledged_seq_above_the_last_counts_as_the_last(self) -> None:
+        """This happens to a restored image whose original sent more."""
         found = uplink()
         found.hold(E1, 1, 0, 5)
         assert answer(found, found.connected(0.0), (E1, 50)) == [(E1, 5)]
         assert found.closable() == [(E1, 5)]
 
-    def test_unknown_epochs_are_ignored(self) -> None:
-        """A bridge may speak of epochs that this device has forgotten, or a clone has made."""
+    def test_acknowledgement_for_an_unknown_epoch_is_ignored(self) -> None:
         found = uplink()
         assert answer(found, found.connected(0.0), (E3, 7)) == []
 
-    def test_after_a_disconnect_nothing_is_heard(self) -> None:
-        """An acknowledgement of a connection that has ended is late."""
+    def test_acknowledgement_after_a_disconnect_is_ignored(self) -> None:
         found = uplink()
         found.hold(E1, 1, 0, 5)
         hello = found.connected(0.0)
@@ -222,8 +205,7 @@ class TestAcknowledgements:
 
 
 class TestStalls:
-    def test_an_unanswered_hello_is_repeated_with_back_off(self) -> None:
-        """Without any bridge the pauses double up to the longest, with a jitter of a fifth."""
+    def test_unanswered_hello_is_repeated_with_backoff(self) -> None:
         found = uplink(stall_s=2.0)
         found.connected(0.0)
         now_s, pauses = 0.0, []
@@ -237,8 +219,7 @@ class TestStalls:
         for pause, wanted in zip(pauses, [2, 4, 8, 16, 30, 30, 30, 30], strict=True):
             assert 0.8 * wanted <= pause <= 1.2 * min(wanted, STALL_MAX_S)
 
-    def test_after_a_stall_everything_above_the_watermark_is_sent_again(self) -> None:
-        """No progress for stall_s: hello, and on its answer from acknowledged + 1."""
+    def test_stall_resends_everything_above_the_acknowledged_seq(self) -> None:
         found = uplink(stall_s=2.0)
         found.hold(E1, 1, 0, 3)
         hello = found.connected(0.0)
@@ -252,8 +233,7 @@ class TestStalls:
         assert send_all(found) == [(E1, 2), (E1, 3)]
         assert found.unacked_bytes == 200
 
-    def test_a_watermark_that_does_not_move_is_no_progress(self) -> None:
-        """A bridge that repeats itself does not keep the device from sending again what was lost."""
+    def test_repeated_acknowledgement_does_not_reset_the_stall_timer(self) -> None:
         found = uplink(stall_s=2.0)
         found.hold(E1, 1, 0, 3)
         hello = found.connected(0.0)
@@ -263,8 +243,7 @@ class TestStalls:
             answer(found, hello, (E1, 0), now_s=tenth / 10)
         assert found.stalled(2.5) is not None
 
-    def test_one_stuck_epoch_does_not_stop_the_others(self) -> None:
-        """Each epoch has its own timer: one that never moves asks ever more rarely, the others go on sending."""
+    def test_stalled_session_backs_off_without_blocking_the_others(self) -> None:
         found = uplink(10_000, stall_s=2.0)
         found.hold(E1, 1, 0, 1)
         hello = found.connected(0.0)
@@ -280,8 +259,7 @@ class TestStalls:
             send_all(found, now_s=float(second))
         assert 4 <= hellos <= 10
 
-    def test_idle_there_is_no_timer(self) -> None:
-        """With everything acknowledged nothing is due, however long nothing happens."""
+    def test_no_stall_timer_runs_when_everything_is_acknowledged(self) -> None:
         found = uplink()
         hello = found.connected(0.0)
         answer(found, hello)
@@ -292,8 +270,7 @@ class TestStalls:
         assert found.stall_at_s() is None
         assert found.stalled(1e9) is None
 
-    def test_epochs_left_out_of_a_hello_get_their_turn(self) -> None:
-        """When the first 64 are drained and forgotten, a stall asks for the rest."""
+    def test_epochs_that_did_not_fit_a_hello_are_listed_later(self) -> None:
         found = uplink(1 << 20)
         numbers = range(1, 101)
         for number in numbers:
@@ -317,8 +294,7 @@ class TestStalls:
 
 
 class TestClose:
-    def test_only_drained_epochs_of_earlier_openings_are_closed(self) -> None:
-        """An epoch of this opening is never closed, an old one when its acknowledged seq is its last seq."""
+    def test_only_drained_inactive_sessions_are_closable(self) -> None:
         found = uplink()
         found.hold(E1, 1, 0, 2)
         found.appended(E2, 1, 1)
@@ -330,8 +306,8 @@ class TestClose:
         found.forget(E1)
         assert found.closable() == []
 
-    def test_a_close_waits_for_older_epochs_of_which_the_log_has_nothing(self) -> None:
-        """Rows of low priority may wait for a month behind those of a later opening, which must not expire them."""
+    def test_close_waits_for_older_sessions_that_have_nothing_in_the_log(self) -> None:
+        """Low-priority rows may wait a month behind a later session, whose close must not expire them."""
         found = uplink()
         found.hold(E1, 2, 0, 2)
         found.hold(E2, 0, 0, 1)
@@ -341,15 +317,14 @@ class TestClose:
         answer(found, hello, (E1, 1))
         assert found.closable() == [(E2, 1)]
 
-    def test_nobody_is_told_before_somebody_listens(self) -> None:
-        """A close sent into a broker without a bridge would be lost: it waits for a first answer."""
+    def test_nothing_is_closable_before_a_bridge_responds(self) -> None:
+        """A close record that no bridge receives would be lost."""
         found = uplink()
         found.hold(E1, 1, 2, 2)
         found.connected(0.0)
         assert found.closable() == []
 
-    def test_forgetting_releases_the_window(self) -> None:
-        """What was under way of a forgotten epoch does not count any more."""
+    def test_removing_a_session_releases_its_bytes_in_flight(self) -> None:
         found = uplink()
         found.hold(E1, 1, 0, 3)
         answer(found, found.connected(0.0), (E1, 0))
@@ -359,8 +334,7 @@ class TestClose:
 
 
 class TestReconnect:
-    def test_pauses_before_the_next_try_are_random_and_grow_until_a_bridge_answers(self) -> None:
-        """Else a thousand agents come back in one moment."""
+    def test_reconnect_backoff_grows_with_full_jitter(self) -> None:
         found = Reconnect([Endpoint("a")], "round-robin", random.Random(1))
 
         def pauses() -> list[float]:
@@ -377,8 +351,7 @@ class TestReconnect:
             assert max(spread) <= longest_s
             assert min(spread) < longest_s / 4 < longest_s * 3 / 4 < max(spread)
 
-    def test_a_failed_broker_rests(self) -> None:
-        """After a failure the other brokers are tried first, until the rest is over or all have failed."""
+    def test_failed_broker_is_excluded_until_its_cool_down_ends_or_all_have_failed(self) -> None:
         found = Reconnect([Endpoint("a"), Endpoint("b")], "round-robin", random.Random(1))
         first = found.choose(0.0)
         found.failed(first, 0.0)
@@ -387,8 +360,7 @@ class TestReconnect:
         assert {found.choose(2.0) for _ in range(4)} == {"a", "b"}
         assert found.choose(EXCLUDED_S + 0.5) == first
 
-    def test_success_ends_the_back_off(self) -> None:
-        """After an answer through a broker the next failure waits as the first did."""
+    def test_success_resets_the_backoff(self) -> None:
         found = Reconnect([Endpoint("a")], "random", random.Random(1))
         for _ in range(10):
             found.failed("a", 0.0)
@@ -396,8 +368,7 @@ class TestReconnect:
         found.failed("a", 100.0)
         assert found.next_at_s <= 100.4
 
-    def test_agents_go_back_to_their_broker_spread_over_the_time_allowed(self) -> None:
-        """Those that had to leave try it again within `return_s`, not all at once; one try each time."""
+    def test_failbacks_are_spread_over_the_configured_time(self) -> None:
         moments = []
         for number in range(200):
             found = Reconnect([Endpoint("a"), Endpoint("b")], "random", random.Random(number), return_s=100.0)
@@ -411,8 +382,7 @@ class TestReconnect:
         assert 34 <= min(moments) < 45
         assert 100 < max(moments) <= 111
 
-    def test_back_at_its_broker_an_agent_stays(self) -> None:
-        """When a bridge answers there. While none does, the tries become rarer."""
+    def test_failback_ends_when_a_bridge_responds_and_backs_off_otherwise(self) -> None:
         found = Reconnect([Endpoint("a"), Endpoint("b")], "random", random.Random(1), return_s=100.0)
         found.failed("a", 0.0)
         for waits_s in (100.0, 200.0, 400.0):
@@ -426,23 +396,20 @@ class TestReconnect:
         found.succeeded("a", 0.0)
         assert found.return_to(1e9) == ""
 
-    def test_without_a_time_to_return_an_agent_stays_where_it_is(self) -> None:
-        """`broker_return_s` of 0."""
+    def test_failback_is_disabled_when_broker_return_s_is_zero(self) -> None:
         found = Reconnect([Endpoint("a"), Endpoint("b")], "random", random.Random(1), return_s=0.0)
         found.failed("a", 0.0)
         found.succeeded("b", 0.0)
         assert found.return_to(1e9) == ""
 
     @pytest.mark.parametrize("strategy", ["random", "round-robin", "weighted"])
-    def test_each_strategy_reaches_every_broker(self, strategy: str) -> None:
-        """With any strategy every broker with a weight is chosen sooner or later."""
+    def test_every_strategy_eventually_chooses_every_broker(self, strategy: str) -> None:
         found = Reconnect([Endpoint("a", 3.0), Endpoint("b"), Endpoint("c")], strategy, random.Random(1))
         assert {found.choose(0.0) for _ in range(100)} == {"a", "b", "c"}
 
 
 class TestCopies:
-    def test_an_image_that_the_original_outran_is_told(self) -> None:
-        """The log has more of an old epoch than the spool ever gave."""
+    def test_restored_image_is_reported_when_the_log_is_ahead_of_the_spool(self) -> None:
         found = uplink()
         found.hold(E1, 1, 0, 5)
         hello = found.connected(0.0)
@@ -451,8 +418,7 @@ class TestCopies:
         answer(found, hello, (E1, 6))
         assert "the log has batch 6 of epoch" in found.copies.problem(0.0)
 
-    def test_a_process_that_has_lived_before_is_told(self) -> None:
-        """The log has more of an epoch of this opening than was ever sent; what was sent and has arrived is no sign."""
+    def test_rollback_is_detected_when_the_log_has_more_than_was_sent(self) -> None:
         found = uplink()
         found.appended(E1, 1, 1)
         found.appended(E1, 1, 2)
@@ -466,8 +432,7 @@ class TestCopies:
         assert found.undone
         assert "this agent has sent 2: a copy of its spool" in found.copies.problem(0.0)
 
-    def test_a_clone_is_told_while_it_is_heard(self) -> None:
-        """Answers to a connection of nobody here, again later than those to a process that has ended."""
+    def test_clone_is_reported_while_its_acknowledgements_keep_arriving(self) -> None:
         found = uplink()
         found.connected(0.0)
         stranger = make_acknowledgement(b"stranger", [], 0)
@@ -477,8 +442,7 @@ class TestCopies:
         assert "a clone?" in found.copies.problem(5.0)
         assert found.copies.problem(5.0 + CLONE_GONE_S) == ""
 
-    def test_an_import_for_the_device_is_no_clone(self) -> None:
-        """Its answers come as long as it runs, beside the agent's own."""
+    def test_file_import_for_the_device_is_not_reported_as_a_clone(self) -> None:
         found = uplink()
         found.connected(0.0)
         imported = make_acknowledgement(visiting_nonce(), [], 0)
@@ -486,8 +450,7 @@ class TestCopies:
             found.received(imported, now_s)
         assert found.copies.problem(20.0) == ""
 
-    def test_its_own_earlier_connections_are_no_clone(self) -> None:
-        """A late answer to a connection that was lost."""
+    def test_own_earlier_connection_is_not_reported_as_a_clone(self) -> None:
         found = uplink()
         first = found.connected(0.0)
         found.connected(1.0)

@@ -1,4 +1,4 @@
-"""The sender between functions and broker, turn by turn; and the settings of the agent."""
+"""The sender, driven one iteration at a time, and the agent's settings."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ DAY_S = 86_400.0
 
 
 class Bench:
-    """A sender with a spool on disk and a played connection."""
+    """A sender with a spool on disk and a fake connection."""
 
     def __init__(
         self,
@@ -72,20 +72,20 @@ class Bench:
         )
 
     def connect(self, url: str, deliver: Any) -> PlayedConnection:
-        """A connection that keeps what is published."""
+        """Return a fake connection that records what is published."""
         self.connections.append(PlayedConnection(url, self.carry))
         self.connections[-1].takes = self.takes
         return self.connections[-1]
 
     def carry(self, topic: str, payload: bytes) -> None:
-        """Keep a message; reports apart."""
+        """Record a published message. Health reports are kept separately."""
         if "/report/" in topic:
             self.reports.append(decode_report(payload))
         else:
             self.published.append((topic, payload))
 
     def connected(self) -> PlayedConnection:
-        """Begin a connection, and let a bridge answer its hello."""
+        """Open a connection, and let a bridge respond to its hello."""
         self.sender.turn([])
         connection = self.connections[-1]
         self.sender.turn([Connected(connection)])
@@ -94,48 +94,45 @@ class Bench:
         return connection
 
     def told(self, connection: PlayedConnection, *marks: tuple[int, int]) -> None:
-        """A bridge says how far the log has these epochs, and time passes in which they are trimmed."""
+        """Deliver a bridge's acknowledgements, and advance the clock until they are trimmed."""
         answer = acknowledgements.make_acknowledgement(b"noncenon", marks, 0)
         self.sender.turn([Received(connection, acknowledgements.encode(answer))])
         self.clock.advance(1)
         self.sender.turn([])
 
     def closes(self) -> list[int]:
-        """The epochs of which a close was published."""
+        """Return the epochs for which a close record was published."""
         headers = [message_header(payload) for topic, payload in self.published if "/batch/" in topic]
         return [header.epoch for header in headers if header.kind is Kind.CLOSE]
 
     def batches(self) -> int:
-        """Messages published as batches."""
+        """Return the number of messages that were published as batches."""
         return sum("/batch/" in topic for topic, _ in self.published)
 
 
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[Bench]:
-    """A sender over a spool without compression."""
+    """A sender whose spool does not compress."""
     found = Bench(tmp_path, SpoolSettings(compress=False))
     yield found
     found.spool.close()
 
 
 class TestSender:
-    def test_an_answer_comes_after_the_commit(self, bench: Bench) -> None:
-        """When a batch is answered for, another reader of the file sees it."""
+    def test_batch_is_acknowledged_only_after_its_commit(self, bench: Bench) -> None:
         bench.sender.turn([Submitted("a", batch()), Submitted("b", batch())])
         assert bench.answers == [("a", ""), ("b", "")]
         with sqlite3.connect(bench.spool._file.path) as reader:
             assert reader.execute("SELECT count(*) FROM messages").fetchone() == (2,)
         reader.close()
 
-    def test_a_refusal_for_good_is_answered_with_its_reason(self, bench: Bench) -> None:
-        """A batch that can never be accepted does not wait, and does not hinder its neighbour."""
+    def test_invalid_batch_is_rejected_with_its_reason_and_does_not_block_others(self, bench: Bench) -> None:
         bench.sender.turn([Submitted("bad", batch(priority=9)), Submitted("good", batch())])
         answers = dict(bench.answers)
         assert "priority 9" in answers["bad"]
         assert answers["good"] == ""
 
-    def test_a_full_disk_lets_the_batch_wait(self, bench: Bench) -> None:
-        """While the disk is full nobody is answered; when it is not any more, everything is accepted in order."""
+    def test_batches_wait_on_a_full_disk_and_are_then_accepted_in_order(self, bench: Bench) -> None:
         bench.sender.turn([Submitted(0, batch())])
         (pages,) = bench.spool._run("PRAGMA page_count").fetchone()
         bench.spool._run(f"PRAGMA max_page_count = {pages}")
@@ -148,8 +145,7 @@ class TestSender:
         bench.sender.turn([])
         assert bench.answers == [(0, ""), (1, ""), (2, "")]
 
-    def test_in_a_full_spool_batches_of_a_function_keep_their_order(self, tmp_path: Path) -> None:
-        """A large one waits for room, and so does the small one behind it, also when that came later."""
+    def test_full_spool_keeps_a_functions_batches_in_order(self, tmp_path: Path) -> None:
         bench = Bench(tmp_path, SpoolSettings(compress=False, bytes_max=4000))
         bench.sender.turn([Submitted(0, batch(0.0, pad=2500))])
         bench.sender.turn([Submitted(1, batch(1.0, pad=2500)), Submitted(2, batch(2.0))])
@@ -162,8 +158,7 @@ class TestSender:
         assert [token for token, _ in bench.answers] == [0, 1, 2, 3]
         bench.spool.close()
 
-    def test_a_new_identity_comes_beside_the_old_connection(self, bench: Bench) -> None:
-        """The old connection sends until the broker has taken the new one; then it is left, and nothing is lost."""
+    def test_old_connection_keeps_sending_until_the_new_certificate_is_accepted(self, bench: Bench) -> None:
         old = bench.connected()
         bench.sender.connect_anew()
         bench.sender.turn([Submitted(0, batch())])
@@ -176,8 +171,7 @@ class TestSender:
         bench.sender.turn([Received(new, answer)])
         assert bench.batches() == 2, "sent again: nobody has said that it is durable"
 
-    def test_a_new_identity_that_is_refused(self, bench: Bench) -> None:
-        """The connection with the old one stays; it is told, and tried again after a while."""
+    def test_rejected_new_certificate_keeps_the_old_connection_and_is_retried(self, bench: Bench) -> None:
         old = bench.connected()
         bench.sender.connect_anew()
         bench.sender.turn([])
@@ -191,8 +185,7 @@ class TestSender:
         bench.sender.turn([Connected(bench.connections[-1])])
         assert (len(bench.connections), old.open, bench.sender.status.last_error) == (3, False, "")
 
-    def test_batches_are_sent_once_a_bridge_has_answered(self, bench: Bench) -> None:
-        """Before, they wait in the spool; then they go out in the turn in which they are accepted."""
+    def test_batches_are_sent_only_after_a_bridge_responds(self, bench: Bench) -> None:
         bench.sender.turn([Submitted(0, batch())])
         assert bench.batches() == 0
         bench.connected()
@@ -201,8 +194,7 @@ class TestSender:
         assert bench.batches() == 2
         assert bench.sender.status.rows_sent == 2
 
-    def test_a_repeated_message_is_no_new_row(self, bench: Bench) -> None:
-        """What is sent again after a reconnect is counted as such, not as rows."""
+    def test_resent_message_is_not_counted_as_new_rows(self, bench: Bench) -> None:
         connection = bench.connected()
         bench.sender.turn([Submitted(0, batch())])
         bench.sender.turn([Disconnected(connection, "cut")])
@@ -215,8 +207,7 @@ class TestSender:
         assert bench.batches() == 2
         assert (bench.sender.status.rows_sent, bench.sender.status.messages_resent) == (1, 1)
 
-    def test_events_of_an_earlier_connection_are_late(self, bench: Bench) -> None:
-        """A connection that has ended has nothing to say about the next one."""
+    def test_events_from_an_earlier_connection_are_ignored(self, bench: Bench) -> None:
         first = bench.connected()
         bench.sender.turn([Disconnected(first, "cut")])
         bench.clock.advance(60)
@@ -225,8 +216,7 @@ class TestSender:
         assert bench.sender.status.connected_url == "mqtt://user:secret@a"
         assert len(bench.connections) == 2
 
-    def test_a_problem_goes_when_its_cause_does(self, bench: Bench) -> None:
-        """A lost connection is told until the next one, a full disk until there is room; the other stays meanwhile."""
+    def test_each_problem_is_cleared_when_its_own_cause_is_resolved(self, bench: Bench) -> None:
         connection = bench.connected()
         assert bench.sender.status.last_error == ""
         bench.sender.turn([Submitted(0, batch())])
@@ -250,8 +240,7 @@ class TestSender:
         )
         assert bench.sender.status.last_error == ""
 
-    def test_reports(self, bench: Bench) -> None:
-        """One on connect, one every ten seconds, one when the problem changes; not more often than once a second."""
+    def test_health_reports_are_sent_on_connect_periodically_and_on_change(self, bench: Bench) -> None:
         bench.sender.turn([Submitted(0, batch(rows=3))])
         assert bench.reports == []
         bench.connected()
@@ -276,8 +265,7 @@ class TestSender:
             bench.sender.turn([])
         assert 10 <= len(bench.reports) <= 14
 
-    def test_topics_are_asked_for_once_on_each_connection(self, bench: Bench) -> None:
-        """Also those that are wanted later, and all of them again on the next connection; a refusal is told on."""
+    def test_topics_are_subscribed_once_per_connection_and_denials_are_forwarded(self, bench: Bench) -> None:
         bench.sender.want(("a/+",))
         connection = bench.connected()
         bench.sender.want(("a/+", "b"))
@@ -292,14 +280,12 @@ class TestSender:
         bench.clock.advance(60)
         assert bench.connected().asked == ["a/+", "b"]
 
-    def test_nonsense_on_the_ack_topic(self, bench: Bench) -> None:
-        """Bytes that are no acknowledgements are noted and ignored."""
+    def test_undecodable_acknowledgement_is_reported_and_ignored(self, bench: Bench) -> None:
         connection = bench.connected()
         bench.sender.turn([Received(connection, b"nonsense")])
         assert "a bridge's answer" in bench.sender.status.last_error
 
-    def test_a_full_queue_drops_hints_only(self, bench: Bench) -> None:
-        """The network thread never waits to say that there is room again; with an acknowledgement it does."""
+    def test_full_inbox_drops_only_send_queue_hints(self, bench: Bench) -> None:
         connection = bench.connected()
         for _ in range(INBOX_MAX + 10):
             bench.sender.deliver(RoomAgain(connection))
@@ -311,8 +297,7 @@ class TestSender:
         network.join(DEADLINE_S)
         assert len(taken) == INBOX_MAX + 1
 
-    def test_idle(self, bench: Bench) -> None:
-        """Idle is: all handed over is accepted, and all accepted is durable."""
+    def test_idle_requires_all_submitted_batches_to_be_spooled_and_acknowledged(self, bench: Bench) -> None:
         connection = bench.connected()
         assert bench.sender.idle
         bench.sender.submit(Submitted(0, batch()))
@@ -326,8 +311,7 @@ class TestSender:
         bench.sender.turn([])
         assert bench.sender.idle
 
-    def test_a_damaged_spool_ends_the_thread_with_its_reason(self, bench: Bench) -> None:
-        """What a person has to mend stops the sender; the agent reports it."""
+    def test_corrupt_spool_stops_the_thread_with_a_stop_error(self, bench: Bench) -> None:
         bench.sender.start()
         bench.spool._run("DROP TABLE messages")
         bench.sender.submit(Submitted(0, batch()))
@@ -336,9 +320,8 @@ class TestSender:
 
 
 @pytest.mark.parametrize("closes", [True, False])
-def test_only_the_agent_closes_epochs(tmp_path: Path, closes: bool) -> None:
-    """Others that send under the device's name forget an epoch that is drained, and say nothing: the log might expire
-    what the device itself still holds."""
+def test_close_record_is_sent_only_if_closes_is_set(tmp_path: Path, closes: bool) -> None:
+    """A close from another sender with the device's name could expire batches that the device still holds."""
     before = Bench(tmp_path, SpoolSettings())
     before.sender.turn([Submitted(0, batch())])
     before.spool.close()
@@ -351,10 +334,9 @@ def test_only_the_agent_closes_epochs(tmp_path: Path, closes: bool) -> None:
 
 
 class TestNewEpochs:
-    """An epoch whose number tells a wrong time is left: the log might take it for an old copy's."""
+    """A session whose epoch has a wrong time is ended, because deduplication might take it for an old copy's."""
 
-    def test_the_clock_was_set_before_anything_was_sent(self, bench: Bench) -> None:
-        """What waited is sent in an epoch of the right time, and what comes after it goes there too."""
+    def test_unsent_misdated_session_is_renumbered_when_the_clock_is_set(self, bench: Bench) -> None:
         bench.sender.turn([Submitted(0, batch(1.0))])
         (wrong,) = bench.spool.epochs()
         bench.clock.jump(40 * DAY_S)
@@ -366,8 +348,7 @@ class TestNewEpochs:
         sent = [message_header(payload) for topic, payload in bench.published if "/batch/" in topic]
         assert [(header.epoch, header.seq_first) for header in sent] == [(epoch.epoch, 1), (epoch.epoch, 2)]
 
-    def test_the_clock_was_set_later(self, bench: Bench) -> None:
-        """What was sent keeps its place; the next batch begins an epoch of the right time, the old one is closed."""
+    def test_misdated_session_that_was_sent_is_ended_and_closed(self, bench: Bench) -> None:
         connection = bench.connected()
         bench.sender.turn([Submitted(0, batch(1.0))])
         (wrong,) = bench.spool.epochs()
@@ -377,8 +358,8 @@ class TestNewEpochs:
         bench.told(connection, *((epoch.epoch, 1) for epoch in bench.spool.epochs()))
         assert bench.closes() == [wrong.epoch]
 
-    def test_an_epoch_into_which_nothing_goes_for_days(self, bench: Bench) -> None:
-        """A copy of the spool may have closed it, and the log forgets it then: the next batch begins another."""
+    def test_session_that_is_idle_for_days_is_ended(self, bench: Bench) -> None:
+        """A copy of the spool may have closed it, after which deduplication forgets it."""
         connection = bench.connected()
         bench.sender.turn([Submitted(0, batch(1.0))])
         bench.sender.turn([])
@@ -391,8 +372,7 @@ class TestNewEpochs:
         bench.sender.turn([Submitted(1, batch(2.0))])
         assert [epoch.last_seq for epoch in bench.spool.own] == [1]
 
-    def test_a_machine_that_went_back_with_its_memory(self, bench: Bench) -> None:
-        """Its epochs have seqs that it gave in the life that was undone: new batches go into others, and it is said."""
+    def test_snapshot_rollback_starts_new_sessions_and_is_reported(self, bench: Bench) -> None:
         connection = bench.connected()
         bench.sender.turn([Submitted(0, batch(1.0, priority=0)), Submitted(0, batch(1.0, priority=1))])
         first, second = bench.spool.epochs()
@@ -402,8 +382,7 @@ class TestNewEpochs:
         assert [(epoch.own, epoch.last_seq) for epoch in bench.spool.epochs()] == [(True, 1)] * 2
         assert sorted(bench.closes()) == [first.epoch, second.epoch]
 
-    def test_small_steps_change_nothing(self, bench: Bench) -> None:
-        """Time servers correct clocks all day; an epoch lives for months."""
+    def test_small_clock_steps_keep_the_session(self, bench: Bench) -> None:
         bench.sender.turn([Submitted(0, batch(1.0))])
         for _ in range(100):
             bench.clock.advance(DAY_S)
@@ -413,11 +392,11 @@ class TestNewEpochs:
 
 
 class TestSmallBrokers:
-    """A broker says how large messages it takes."""
+    """The broker announces a maximum message size."""
 
     @staticmethod
     def connected(bench: Bench, takes: int | None) -> PlayedConnection:
-        """To a broker that takes so much; the log has nothing yet."""
+        """Connect to a broker with the given size limit, while the log is still empty."""
         bench.takes = takes
         for earlier in bench.connections:
             earlier.takes = takes
@@ -427,12 +406,11 @@ class TestSmallBrokers:
 
     @staticmethod
     def sent(bench: Bench) -> list[tuple[int, int]]:
-        """(seq, rows) of the batches that were published."""
+        """Return (seq, rows) of each published batch."""
         headers = [message_header(payload) for topic, payload in bench.published if "/batch/" in topic]
         return [(header.seq_first, header.rows) for header in headers]
 
-    def test_what_nobody_has_is_cut(self, bench: Bench) -> None:
-        """Accepted before the first connection; later ones are smaller from the start, after a restart too."""
+    def test_unsent_batches_are_split_to_the_brokers_limit_even_after_a_restart(self, bench: Bench) -> None:
         bench.sender.turn([Submitted(0, batch(rows=10_000)), Submitted(1, batch(rows=1))])
         self.connected(bench, 70_000)
         for _ in range(4):
@@ -441,8 +419,8 @@ class TestSmallBrokers:
         bench.sender.turn([Submitted(2, batch(rows=10_000))])
         assert self.sent(bench)[5:] == [(seq, 2500) for seq in range(6, 10)]
 
-    def test_what_may_have_been_sent_waits_as_it_is(self, bench: Bench) -> None:
-        """The log would take the whole and the parts. New rows go on in another epoch, and the old one when it can."""
+    def test_oversized_batch_that_may_have_been_sent_is_held_back_while_new_rows_flow(self, bench: Bench) -> None:
+        """If it were split, the log could get both the original and the parts."""
         connection = self.connected(bench, None)
         bench.sender.turn([Submitted(0, batch(rows=10_000))])
         bench.sender.turn([Disconnected(connection, "gone")])
@@ -463,28 +441,24 @@ class TestSmallBrokers:
 
 
 class TestUrls:
-    def test_a_connection_is_named_without_its_password(self) -> None:
-        """The name stands in logs and in the status file."""
+    def test_connection_name_omits_the_password(self) -> None:
         connection = Connector(AgentSettings(), "pump-7")("mqtt://me:secret@h:1", lambda event: None)
         assert connection.name == "mqtt://h:1"
 
 
 class TestSettings:
-    def test_the_default_device_is_the_host(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Without a name of its own a device is called as its host, as far as a device may be."""
+    def test_default_device_name_is_the_sanitized_hostname(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("socket.gethostname", lambda: "größe.local")
         assert default_device() == "gr--e.local"
 
-    def test_priorities(self) -> None:
-        """Streams with their priorities; a wrong one is named."""
+    def test_priorities_are_parsed_and_invalid_ones_are_rejected(self) -> None:
         assert parse_priorities("alarms=0, readings=2") == {"alarms": 0, "readings": 2}
         assert parse_priorities("") == {}
         for wrong in ("alarms", "alarms=4", "alarms=-1", "a b=1"):
             with pytest.raises(SettingsError, match="stream_priorities"):
                 parse_priorities(wrong)
 
-    def test_relations_are_checked(self) -> None:
-        """A window of half the spool or more leaves nothing that could be dropped."""
+    def test_spool_smaller_than_twice_the_window_is_rejected(self) -> None:
         with pytest.raises(SettingsError, match="twice"):
             checked(
                 load(
@@ -496,8 +470,7 @@ class TestSettings:
             )
         assert checked(AgentSettings(stream_priorities="a=3")) == {"a": 3}
 
-    def test_an_identity_names_the_device(self, tmp_path: Path) -> None:
-        """The certificate's name is the device's; another one, a URL without TLS and an empty folder are errors."""
+    def test_certificate_sets_the_device_name_and_conflicting_settings_are_rejected(self, tmp_path: Path) -> None:
         folder = str(TestedAuthority(tmp_path).identity(tmp_path / "identity", "pump-7"))
         urls = "mqtts://a,mqtts://b"
         assert device_of(AgentSettings(identity=folder, mqtt=urls)) == "pump-7"
@@ -509,8 +482,7 @@ class TestSettings:
         with pytest.raises(SettingsError, match=r"certificate\.pem No such file.* `edgewater agent enroll`"):
             checked(AgentSettings(identity=str(tmp_path / "none"), mqtt=urls))
 
-    def test_sources(self, tmp_path: Path) -> None:
-        """Files in order, then built-ins; `host` when nothing is named; what does not exist is an error."""
+    def test_sources_are_files_then_built_ins_and_default_to_host(self, tmp_path: Path) -> None:
         path = tmp_path / "f.py"
         path.write_text("")
         assert sources_of([], "") == [Source("host", builtin=True)]
@@ -532,14 +504,13 @@ class TestSeveralBrokers:
 
     @staticmethod
     def fail_over(bench: Bench) -> tuple[str, PlayedConnection]:
-        """Lose the first broker; the first one's URL, and the connection to the other."""
+        """Disconnect the first broker, and return its URL and the connection to the second one."""
         first = bench.connected()
         bench.sender.turn([Disconnected(first, "gone")])
         bench.clock.advance(1.0)
         return first.url, bench.connected()
 
-    def test_behind_a_broker_without_a_bridge_another_is_tried(self, bench: Bench) -> None:
-        """No answer to a hello for SILENT_S: the connection is left, and the report says why."""
+    def test_broker_without_a_responding_bridge_is_abandoned(self, bench: Bench) -> None:
         bench.sender.turn([])
         silent = bench.connections[-1]
         bench.sender.turn([Connected(silent)])
@@ -554,8 +525,7 @@ class TestSeveralBrokers:
         assert bench.connections[-1].url != silent.url
         assert "no bridge answers" in bench.sender.status.last_error
 
-    def test_it_goes_back_when_the_old_broker_takes_it_and_not_before(self, bench: Bench) -> None:
-        """The connection in use stays until the other one stands; then the hello goes out on that one."""
+    def test_failback_switches_only_after_the_original_broker_accepts(self, bench: Bench) -> None:
         home, second = self.fail_over(bench)
         bench.clock.advance(RETURN_S)
         bench.sender.turn([])
@@ -575,8 +545,7 @@ class TestSeveralBrokers:
         bench.sender.turn([Disconnected(second, "left")])
         assert bench.sender.status.connected_url == home, "the end of the one it left changes nothing"
 
-    def test_what_a_broker_refuses_is_said(self, bench: Bench) -> None:
-        """With MQTT 5 a PUBACK has a reason; it is the agent's problem until an acknowledgement moves."""
+    def test_publish_rejection_is_reported_until_an_acknowledgement_advances(self, bench: Bench) -> None:
         connection = bench.connected()
         connection.refused = "the broker refuses messages: Not authorized"
         bench.sender.turn([Submitted("a", batch())])
@@ -584,15 +553,14 @@ class TestSeveralBrokers:
 
 
 class TestCommitsTogether:
-    """`spool_commit_interval_s`: batches of all functions in one commit."""
+    """Group commit with `spool_commit_interval_s`."""
 
     @staticmethod
     def of(function: str) -> Submitted:
-        """A batch of a function."""
+        """Return a batch from the given function."""
         return Submitted(function, replace(batch(), function=function))
 
-    def test_batches_wait_for_one_commit_and_are_not_accepted_before(self, tmp_path: Path) -> None:
-        """Nobody is answered for what is not on the disk; when the time is over all are, after one commit."""
+    def test_batches_share_one_commit_per_interval_and_are_acknowledged_after_it(self, tmp_path: Path) -> None:
         bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10)
         bench.sender.turn([self.of("first")])
         for name in ("a", "b", "c"):
@@ -606,8 +574,7 @@ class TestCommitsTogether:
         assert [token for token, _ in bench.answers] == ["first", "a", "b", "c"]
         bench.spool.close()
 
-    def test_no_function_stands_still_for_it(self, tmp_path: Path) -> None:
-        """A sixth batch of one function is committed at once, and so is everything when functions are to end."""
+    def test_commit_is_immediate_at_six_pending_batches_or_at_shutdown(self, tmp_path: Path) -> None:
         bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10)
         bench.sender.turn([self.of("first")])
         bench.sender.turn([self.of("fast") for _ in range(5)])
@@ -621,8 +588,7 @@ class TestCommitsTogether:
         assert len(bench.answers) == 8
         bench.spool.close()
 
-    def test_the_last_acknowledgements_free_the_spool_at_once(self, tmp_path: Path) -> None:
-        """An agent that ends waits for that, and not for the pause that spares the disk."""
+    def test_acknowledged_batches_are_trimmed_without_delay_at_shutdown(self, tmp_path: Path) -> None:
         bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10)
         connection = bench.connected()
         for seq in (1, 2):
@@ -640,8 +606,9 @@ class TestCommitsTogether:
     ("certificate", "told"),
     [("", "function host: no sensor"), ("the certificate has expired", "the certificate has expired")],
 )
-def test_what_troubles_an_agent_is_reported(tmp_path: Path, certificate: str, told: str) -> None:
-    """First its certificate, without which nothing arrives, then its functions."""
+def test_health_report_prefers_a_certificate_problem_to_a_function_problem(
+    tmp_path: Path, certificate: str, told: str
+) -> None:
     agent = Agent(AgentSettings(device="pump", dir=tmp_path, mqtt="mqtt://a"), ())
     agent._supervisor.functions[0].last_error = "no sensor"
     agent._identity = SimpleNamespace(problem=certificate, status=dict)  # type: ignore[assignment]

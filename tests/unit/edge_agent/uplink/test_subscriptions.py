@@ -1,4 +1,4 @@
-"""What the agent subscribes to where functions' topic filters overlap."""
+"""Planning subscriptions when the topic filters of functions overlap."""
 
 from __future__ import annotations
 
@@ -16,13 +16,11 @@ from edge_agent.uplink.subscriptions import Subscriptions
         ("+/b", "$SYS/b", False), ("#", "$SYS/b", False), ("$SYS/#", "$SYS/b", True),
     ],
 )  # fmt: skip
-def test_covers(wide: str, narrow: str, covered: bool) -> None:
-    """Whether one subscription brings all that the other would."""
+def test_covers_is_true_only_if_a_filter_matches_all_topics_of_the_other(wide: str, narrow: str, covered: bool) -> None:
     assert covers(wide, narrow) is covered
 
 
-def test_a_wider_filter_takes_over_once_it_is_granted() -> None:
-    """Until then the narrow one stays: nothing is missed."""
+def test_narrow_filter_is_unsubscribed_only_after_the_wider_one_is_granted() -> None:
     found = Subscriptions()
     assert found.want(("a/b",)) == (["a/b"], [])
     found.asked("a/b", 1)
@@ -37,8 +35,7 @@ def test_a_wider_filter_takes_over_once_it_is_granted() -> None:
     assert found.want(("a/#",)) == ([], [])
 
 
-def test_a_refused_filter_stands_in_for_none() -> None:
-    """What it would have brought is asked for by itself."""
+def test_narrow_filter_is_subscribed_if_the_wider_one_is_denied() -> None:
     found = Subscriptions()
     both = ("a/#", "a/b")
     assert found.want(both) == (["a/#"], [])
@@ -48,8 +45,7 @@ def test_a_refused_filter_stands_in_for_none() -> None:
 
 
 @pytest.mark.parametrize("later", ["a/b", "a/#"])
-def test_a_later_function_gets_what_the_broker_keeps(later: str) -> None:
-    """Kept messages came with the SUBSCRIBE, before it was there: the same filter is asked for again, once."""
+def test_added_function_causes_one_resubscribe_for_retained_messages(later: str) -> None:
     found = Subscriptions()
     assert found.want(("a/#",)) == (["a/#"], [])
     found.asked("a/#", 1)
@@ -70,8 +66,7 @@ def test_repeat_subscribes_once_more_without_unsubscribing() -> None:
     assert [subscriptions.want(("a",)) for _ in range(2)] == [(["a"], []), ([], [])]
 
 
-def test_with_identifiers_each_has_its_own() -> None:
-    """The broker says for which filters a message came."""
+def test_with_identifiers_every_filter_gets_its_own_subscription() -> None:
     found = Subscriptions()
     found.identified = True
     assert found.want(("a/#", "a/b")) == (["a/#", "a/b"], [])
