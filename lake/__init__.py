@@ -1,7 +1,7 @@
-"""The lake: Delta tables that change together, one transaction log that says when, and SQL over snapshots.
+"""The lake: Delta tables that change atomically through one transaction log, and SQL queries over their snapshots.
 
-What is exported is loaded at first use, so that the command line can describe itself without pyarrow, deltalake and
-duckdb.
+The exported names are imported on first use, so that the command line can print its help without loading pyarrow,
+deltalake and duckdb.
 """
 
 from __future__ import annotations

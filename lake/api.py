@@ -1,11 +1,26 @@
-"""A lake, opened: SQL over snapshots, and transactions that change several tables at once.
+"""The public interface of a lake: SQL over snapshots, and transactions that change several tables at once.
 
-with lake.open("edgewater-data") as here:
-    here.query("SELECT count(*) FROM readings").df()
-    here.table("readings").scan(device="pi4", start="2026-01-01T00:00Z").pl()
-    with here.transaction() as t:
-        t.append("a", rows)
-        t.delete("b", where="seq < 7")
+Example:
+    >>> import tempfile
+    >>> import pyarrow as pa
+    >>> import edgewater
+    >>> folder = tempfile.TemporaryDirectory()
+    >>> with edgewater.open(folder.name, create=True) as lake:
+    ...     with lake.transaction() as transaction:
+    ...         transaction.append("pumps", pa.table({"device": ["p1", "p2"], "bar": [2.5, 4.0]}))
+    ...     before = lake.snapshot()
+    ...     with lake.transaction() as transaction:
+    ...         transaction.delete("pumps", "bar > ?", [3])
+    >>> transaction.removed
+    {'pumps': 1}
+    >>> lake.query("SELECT device, bar FROM pumps").dicts()
+    [{'device': 'p1', 'bar': 2.5}]
+
+    A snapshot does not see later transactions:
+
+    >>> before.table("pumps").scan(["bar"], device="p2").dicts()
+    [{'bar': 4.0}]
+    >>> folder.cleanup()
 """
 
 from __future__ import annotations
@@ -34,16 +49,33 @@ _CONFLICTS_S = 30.0
 def open(  # noqa: A001 - read as `lake.open`, as in the standard library
     path: str | os.PathLike[str], create: bool = False, *, clock: Clock | None = None
 ) -> Lake:
-    """The lake in the directory `path`, or in its folder `lake` (as `edgewater up` has it), or in an object store at
-    `s3://bucket/prefix` (see docs/scale.md); with `create`, made there if there is none.
+    """Open a lake. The docstring of `lake.api` has a longer example.
 
-    StopError: there is no lake, or one that this version cannot read. RetryError: the store does not answer.
+    Args:
+        path: The lake's directory, a directory that has the lake in its folder `lake` (as `edgewater up` creates it),
+        or `s3://bucket/prefix` for an object store (see docs/scale.md).
+        create: Create an empty lake if there is none.
+        clock: A replacement for the system clock, for tests.
+
+    Raises:
+        StopError: There is no lake at `path`, or this version cannot read it.
+        RetryError: The storage does not respond.
+
+    Example:
+        >>> import tempfile
+        >>> import edgewater
+        >>> with tempfile.TemporaryDirectory() as folder, edgewater.open(folder, create=True) as lake:
+        ...     lake.query("SELECT count(*) AS n FROM readings").dicts()
+        [{'n': 0}]
     """
     return Lake(open_commits(path, create, clock=clock))
 
 
 class Lake:
-    """A lake; make it with `open`. Threads may share it, and processes on one machine may open it at once."""
+    """An open lake, as returned by `edgewater.open()`.
+
+    Threads may share one instance, and several processes on one machine may open the same lake at once.
+    """
 
     def __init__(self, commits: Commits) -> None:
         self.lake_id = commits.lake_id
@@ -59,7 +91,10 @@ class Lake:
         self.close()
 
     def close(self) -> None:
-        """Let another process publish at once, if this one does it now. The lake stays usable."""
+        """Release the leader lease, if this process holds it, so that another process can publish without waiting.
+
+        The lake stays usable.
+        """
         self._commits.close()
 
     def query(
@@ -70,54 +105,100 @@ class Lake:
         timeout_s: float | None = None,
         memory_bytes: int | None = None,
     ) -> Result:
-        """The answer to one SELECT over the newest snapshot; see `Snapshot.query`."""
+        """Run one SELECT statement on the latest snapshot.
+
+        Args:
+            sql: The statement, in DuckDB's SQL.
+            parameters: A value for each `?` in `sql`.
+            timeout_s: The time limit in seconds. By default there is none.
+            memory_bytes: The memory limit. The default is 80 % of the machine's memory.
+
+        Raises:
+            RejectError: The SQL is invalid, does anything other than read the lake's tables, or exceeds a limit.
+        """
         return self.snapshot().query(sql, parameters, timeout_s=timeout_s, memory_bytes=memory_bytes)
 
     def table(self, name: str) -> Table:
-        """A table in the newest snapshot. RejectError: there is none."""
+        """Return the table `name` in the latest snapshot. Raise RejectError if it does not exist."""
         return self.snapshot().table(name)
 
     def snapshot(self, at: int | str | datetime | None = None) -> Snapshot:
-        """The last published snapshot; with a number, the first that holds that transaction; with a time (a datetime,
-        text in ISO 8601, or like "10 minutes ago"), the last that was published by then.
+        """Return a consistent view of all tables, now or at an earlier point (time travel).
 
-        RejectError: it is older than what is kept, or not there yet. RetryError: `at` is not published yet.
+        Args:
+            at: None selects the latest snapshot. A transaction number selects the first snapshot that contains this
+            transaction. A time selects the last snapshot published by then; it is a datetime with a time zone, an ISO
+            8601 string, or a string such as "10 minutes ago".
+
+        Raises:
+            RejectError: The snapshot has expired or does not exist yet.
+            RetryError: The transaction `at` is not published yet.
         """
         return self._commits.snapshot(at)
 
     def transaction(self, *, timeout_s: float = _CONFLICTS_S) -> Transaction:
-        """For a `with` block, whose appends, overwrites and deletes become visible together when it ends; see
-        `changes.Transaction`. Others that change the same files are held off for at most `timeout_s`.
+        """Return a transaction for a `with` block. Its changes become visible together when the block ends.
 
-        ConflictError, at the end of the block: another transaction was first; run the block again."""
+        Args:
+            timeout_s: How long to retry the commit when other transactions change the same files.
+
+        Raises:
+            ConflictError: Another transaction committed first. This is raised at the end of the block; run the block
+            again. See `Transaction` for the other errors.
+        """
         from lake.user_transactions.transaction import Transaction
 
         return Transaction(self._commits, timeout_s)
 
     def transact(self, work: Callable[[Transaction], None], *, timeout_s: float = _CONFLICTS_S) -> Transaction:
-        """Run `work` in a transaction, again and again when another one was first; the transaction that counts."""
+        """Call `work` in a transaction, retry it after each conflict, and return the transaction that committed.
+
+        Args:
+            work: A function that takes the `Transaction`. It may be called several times.
+            timeout_s: How long to keep retrying.
+
+        Raises:
+            ConflictError: There were still conflicts after `timeout_s`.
+        """
         from lake.user_transactions.transaction import transact
 
         return transact(self._commits, work, timeout_s)
 
     def commit(self, appends: Mapping[str, pa.Table]) -> int:
-        """Append rows to tables (name -> rows) in one transaction, which readers see then; its number. A table without
-        rows is created too.
+        """Append rows to several tables in one transaction, publish it, and return its number.
 
-        RejectError: rows that do not fit. RetryError: storage, try again."""
+        Args:
+            appends: The rows to append, by table name. A missing table is created, even for zero rows.
+
+        Raises:
+            RejectError: The rows do not conform to a table's schema.
+            RetryError: The storage failed; try again.
+        """
         return self._commits.write(appends)
 
     def check(self, table: str, rows: pa.Table) -> pa.Table:
-        """`rows` as `table` takes them (columns in its order, absent ones null, wider types where it can have them).
-        RejectError naming what does not fit.
+        """Return `rows` as `table` would store them, without writing anything.
+
+        The result has the table's column order, nulls for absent columns, and wider types where the table allows them.
+
+        Raises:
+            RejectError: The rows do not conform to the table's schema. The message names the column.
         """
         return self._commits.check(table, rows)
 
     def maintain(self, retention_s: Mapping[str, int] | None = None) -> list[str]:
-        """Do the maintenance that is due: compact small files, take out rows of the tables named in `retention_s` that
-        are older than so many seconds, delete files that nothing needs. What was done, in words; nothing while another
-        process, like a worker, does it. RetryError: storage, try again."""
-        maintenance, done = self._commits.maintenance(retention_s), list[str]()
+        """Compact small files, apply retention, delete unused files, and return a description of each step taken.
+
+        Nothing is done while another process, such as a worker, is responsible for maintenance.
+
+        Args:
+            retention_s: The maximum age of rows in seconds, by table name. Other tables keep all their rows.
+
+        Raises:
+            RetryError: The storage failed; try again.
+        """
+        maintenance = self._commits.maintenance(retention_s)
+        descriptions: list[str] = []
         while (step := maintenance.step()) is not None:
-            done.append(step)
-        return done
+            descriptions.append(step)
+        return descriptions

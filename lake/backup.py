@@ -1,11 +1,12 @@
-"""Copy a lake as it is at one moment into a folder, while other processes write to it, and check the copy.
+"""Copy a lake into a folder as it is at one point in time, while other processes write to it, and verify the copy.
 
-The transaction log's state names every file that is needed, and none of them changes: a removed file stays for
-`snapshots_kept_s`. The copy has that state as a checkpoint and no records. Transactions that are committed but not yet
-applied are applied in the copy when it is used. Earlier snapshots are not copied.
+The transaction log's state names every file that is needed. These files never change, and a removed file is retained
+for `snapshots_kept_s`. The copy has that state as a checkpoint, and no log records. Transactions that are committed but
+not yet applied are applied in the copy when it is used. Earlier snapshots are not copied.
 
-Guarantees: `lake.json`, which makes a folder a lake, is written last. Limits: a copy that takes longer than
-`snapshots_kept_s` may find a file gone, and raises GoneError.
+Guarantees: `lake.json`, which makes a folder a lake, is written last.
+
+Limits: a copy that takes longer than `snapshots_kept_s` may find a file deleted, and raises FileGoneError.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ import pyarrow.parquet as pq
 from edgewater.errors import RetryError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
 from lake.doctor.table_checks import looked_at, table_findings
-from lake.stores import paths as layout
+from lake.stores import paths
 from lake.stores.storage import DirectoryStorage, Storage
 from lake.tables.delta_log_cleanup import checkpoints_in
 from lake.tables.staging import read_blob
@@ -37,7 +38,7 @@ _CHECK_BATCH_ROWS = 8192
 
 
 class GoneError(RetryError):
-    """A file that was to be copied has gone. Pin the lake again and start over."""
+    """A file was deleted before it could be copied. Pin the lake again and start over."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +59,10 @@ class CopiedFiles:
 
 @dataclass(frozen=True, slots=True)
 class Pinned:
-    """A lake at one moment: `number` is its last record, `offsets` (job, partition) -> the offset to read next."""
+    """A lake's state at one point in time, ready to be copied.
+
+    `number` is its last log record. `offsets` maps (job, partition) to the next offset to read.
+    """
 
     number: int
     offsets: Mapping[tuple[str, int], int]
@@ -72,13 +76,15 @@ class Pinned:
 
     @classmethod
     def of(cls, storage: Storage, coordinator: Coordinator) -> Pinned:
-        """The lake as it is now. RetryError."""
-        identity = storage.read(layout.IDENTITY)
+        """Capture the lake's current state. Raise RetryError if the storage fails."""
+        identity = storage.read(paths.IDENTITY)
         assert identity is not None, "an open lake has one"
         return coordinator.view(lambda log_state: _pinned(storage, coordinator, identity, log_state))
 
     def copy_states(self, target: Path) -> None:
-        """Create `target` and copy the jobs' state files. Call this first: a job deletes them when it moves on."""
+        """Create `target` and copy the jobs' state files. Call this first, because running jobs delete their old state
+        files.
+        """
         DirectoryStorage(target).make_folders()
         for path in self._states:
             self._copy(path, target)
@@ -101,7 +107,7 @@ class Pinned:
             copied.checksums[path], is_linked = self._link_or_copy(path, target, earlier, warn)
             if not is_linked:
                 copied.written.add(path)
-        for path, content in (layout.checkpoint_path(self.number), self._checkpoint), (layout.IDENTITY, self._identity):
+        for path, content in (paths.checkpoint_path(self.number), self._checkpoint), (paths.IDENTITY, self._identity):
             with (target / path).open("xb") as file:
                 file.write(content)
                 file.flush()
@@ -109,13 +115,15 @@ class Pinned:
         return copied
 
     def _delta_log(self, table: str, version: int) -> Iterator[str]:
-        """The newest checkpoint of the version or before, and what came since."""
-        folder = f"{layout.table_folder(table)}/_delta_log"
+        """Yield the paths of the newest Delta checkpoint at or before `version`, and of the commits from there to
+        `version`.
+        """
+        folder = f"{paths.table_folder(table)}/_delta_log"
         names = self._storage.list(folder)
         first = max((number for number in checkpoints_in(names) if number <= version), default=0)
         if first:
             yield f"{folder}/{first:020d}.checkpoint.parquet"
-        yield from (f"{folder}/{number:020d}.json" for number in layout.numbers_in(names) if first <= number <= version)
+        yield from (f"{folder}/{number:020d}.json" for number in paths.numbers_in(names) if first <= number <= version)
 
     def _link_or_copy(
         self, path: str, target: Path, earlier: EarlierCopy | None, warn: Callable[[str], None]
@@ -180,17 +188,17 @@ class Pinned:
 
 
 def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[str]:
-    """Yield a message for each problem in a copy that `Pinned` has made. Nothing is written.
+    """Yield a message for each problem in a copy that `PinnedLake` has made. Nothing is written.
 
     The Delta logs, file sizes and state files are compared with the transaction log. Every data file is decoded, or
     those in `only` if it is given.
     """
     storage = DirectoryStorage(folder)
-    number = max(layout.numbers_in(storage.list(layout.CHECKPOINTS)), default=0)
+    number = max(paths.numbers_in(storage.list(paths.CHECKPOINTS)), default=0)
     try:
-        content = storage.read(layout.checkpoint_path(number))
+        content = storage.read(paths.checkpoint_path(number))
         if content is None:
-            raise StopError(f"the checkpoint in {layout.CHECKPOINTS} is missing")
+            raise StopError(f"the checkpoint in {paths.CHECKPOINTS} is missing")
         state = decode_checkpoint(content, number, Parameters())
     except StopError as error:
         yield _without_advice(error)
@@ -202,7 +210,7 @@ def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[st
             yield _without_advice(error)
     yield from (finding.evidence for finding in table_findings(storage, looked_at(state), deep=False))
     for name, table in sorted(state.tables.items()):
-        for path in (f"{layout.table_folder(name)}/{file}" for file in sorted(table.files)):
+        for path in (f"{paths.table_folder(name)}/{file}" for file in sorted(table.files)):
             if (only is None or path in only) and storage.size(path) is not None:
                 try:
                     _decode(storage.location(path))
@@ -250,8 +258,8 @@ def _state_blobs(state: LogState) -> Iterator[Blob]:
 def _pinned(storage: Storage, coordinator: Coordinator, identity: bytes, log_state: LogState) -> Pinned:
     state = decode_checkpoint(encode_checkpoint(log_state), log_state.number, log_state.parameters)
     versions = dict(state.published.versions) if state.published else {}
-    # What waits to be applied still needs the files that it removes.
-    waiting = {
+    # A commit that is not applied yet still needs the files that it removes.
+    pending_removals = {
         (name, file.path)
         for record in state.pending.values()
         if isinstance(record.body, Decision)
@@ -259,14 +267,14 @@ def _pinned(storage: Storage, coordinator: Coordinator, identity: bytes, log_sta
         for file in change.removes
     }
     state.removed = {
-        name: kept
-        for name, paths in state.removed.items()
-        if (kept := {path: at for path, at in paths.items() if (name, path) in waiting})
+        name: needed
+        for name, file_paths in state.removed.items()
+        if (needed := {path: removed_us for path, removed_us in file_paths.items() if (name, path) in pending_removals})
     }
     if len(state.publications) > 1:
         state.forgotten_through = state.publications[-2].through
         del state.publications[:-1]
-    files = {(name, path) for name, table in state.tables.items() for path in table.files} | waiting
+    files = {(name, path) for name, table in state.tables.items() for path in table.files} | pending_removals
     return Pinned(
         state.number,
         {key: chain.offset for key, chain in state.chains.items() if chain.topic_id},
@@ -274,7 +282,7 @@ def _pinned(storage: Storage, coordinator: Coordinator, identity: bytes, log_sta
         coordinator,
         identity,
         encode_checkpoint(state),
-        tuple(f"{layout.table_folder(name)}/{path}" for name, path in sorted(files)),
+        tuple(f"{paths.table_folder(name)}/{path}" for name, path in sorted(files)),
         tuple(sorted({blob.path for blob in _state_blobs(state) if blob.path})),
         versions,
     )

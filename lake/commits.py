@@ -1,14 +1,15 @@
-"""What Edgewater itself does with a lake: transactions in two phases, where its jobs stand, maintenance.
+"""Edgewater's internal interface to a lake: two-phase transactions, consumer positions and maintenance.
 
     commits = open_commits("data/lake", create=True)
-    prepared = commits.prepare({"readings": rows}, [Link(job="readings", partition=0, ...)])
-    number = commits.commit(prepared)      # from here on it counts
-    commits.publish()                      # from here on readers see it
+    prepared = commits.prepare({"readings": rows}, [PositionUpdate(job="readings", partition=0, ...)])
+    number = commits.commit(prepared)      # the transaction is now durable
+    commits.publish()                      # readers now see it
 
-What only writers need is imported where it is used: `edgewater query` opens a lake too.
+User programs use `lake.Lake` instead. Opening a lake reads one checkpoint and the records after it. It does not publish
+pending commits; the next `publish()` of any process does.
 
-People's programs have `lake.Lake`. Opening publishes nothing by itself; the next `publish` of anyone does. It reads one
-checkpoint and the records since."""
+Modules that only writers need are imported where they are used, so that `edgewater query` starts quickly.
+"""
 
 from __future__ import annotations
 
@@ -55,10 +56,12 @@ __all__ = ["ChainHead", "Commits", "open_commits", "storage_of"]
 _IDENTITY_FORMAT = "edgewater-lake"
 _REFUSALS_KEPT = 64
 _FOLDER = "lake"
-"""Where a directory of `edgewater up` has its lake."""
+"""The folder that holds the lake within a data directory of `edgewater up`."""
 
 
 class _Identity(msgspec.Struct, frozen=True):
+    """The content of `lake.json`."""
+
     format: str
     version: int
     lake_id: str
@@ -69,8 +72,11 @@ class _Identity(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ChainHead:
-    """Where a (job, partition) stands: its last transaction (0: none yet), and what the last link left (see `Link`).
-    `state` has what changed since a whole one was kept behind that (`edgewater.protocol.state_deltas`)."""
+    """How far a job has consumed a partition, and its state at that offset.
+
+    `transaction` last advanced the position; 0 means that none has. `state` is the last full state followed by the
+    deltas since (see `edgewater.protocol.state_deltas`). `PositionUpdate` describes the other fields.
+    """
 
     transaction: int
     offset: int
@@ -80,32 +86,32 @@ class ChainHead:
 
 
 def open_commits(path: str | os.PathLike[str], create: bool = False, *, clock: Clock | None = None) -> Commits:
-    """As `lake.open`."""
+    """Open a lake for internal use. The arguments and errors are those of `lake.open()`."""
     clock = clock or SystemClock()
-    place = os.fspath(path)
-    storage = storage_of(place if is_url(place) else _found(Path(path)))
+    location = os.fspath(path)
+    storage = storage_of(location if is_url(location) else _found(Path(path)))
     if create:
         _create(storage, clock)
     content = storage.read(paths.IDENTITY)
     if content is None:
         raise StopError(
-            f"there is no lake in {place} (no {paths.IDENTITY}); `edgewater worker run --lake {place}` makes one"
-            if is_url(place)
-            else f"there is no lake in {place} ({_missing(Path(path))}); "
-            f"`edgewater up --dir {shlex.quote(place)}` starts one there, --dir names another place"
+            f"there is no lake in {location} (no {paths.IDENTITY}); `edgewater worker run --lake {location}` makes one"
+            if is_url(location)
+            else f"there is no lake in {location} ({_missing(Path(path))}); "
+            f"`edgewater up --dir {shlex.quote(location)}` starts one there, --dir names another place"
         )
     identity = unseal(content, _IDENTITY_FORMAT, _Identity, paths.IDENTITY)
     parameters = Parameters(identity.staging_expires_after, identity.snapshots_kept_s)
     return Commits(storage, identity.lake_id, parameters, clock)
 
 
-def storage_of(place: str | Path) -> Storage:
-    """What reads and writes there: a folder or, for a URL, a bucket. StopError as `_object_storage`."""
-    return _object_storage(place) if isinstance(place, str) and is_url(place) else DirectoryStorage(place)
+def storage_of(location: str | Path) -> Storage:
+    """Return the storage for a directory or an `s3://` URL. Raise StopError if the URL cannot be used."""
+    return _object_storage(location) if isinstance(location, str) and is_url(location) else DirectoryStorage(location)
 
 
 def _object_storage(url: str) -> Storage:
-    """StopError: the URL, a variable or an installed package is not what it must be."""
+    """Raise StopError if the URL or an environment variable is invalid, or a required package is missing."""
     address = StoreAddress.of(url, os.environ)
     try:
         from lake.stores.object_store import ObjectStorage
@@ -115,16 +121,16 @@ def _object_storage(url: str) -> Storage:
 
 
 def _found(path: Path) -> Path:
-    """`path`, or its folder `lake` when that is the lake."""
-    below = path / _FOLDER
-    return below if not (path / paths.IDENTITY).exists() and (below / paths.IDENTITY).exists() else path
+    """Return the folder `lake` inside `path` if that holds the lake, otherwise `path`."""
+    subfolder = path / _FOLDER
+    return subfolder if not (path / paths.IDENTITY).exists() and (subfolder / paths.IDENTITY).exists() else path
 
 
 def _missing(path: Path) -> str:
     if not path.exists():
         return "it does not exist"
     if not path.is_dir():
-        return "it is no directory"
+        return "it is not a directory"
     return f"it has neither {paths.IDENTITY} nor {_FOLDER}/{paths.IDENTITY}"
 
 
@@ -145,7 +151,10 @@ def _create(storage: Storage, clock: Clock) -> None:
 
 
 class Commits:
-    """A lake under Edgewater's own hands; make it with `open_commits`. Thread-safe."""
+    """A thread-safe handle through which Edgewater's services read and write a lake.
+
+    Create it with `open_commits()`.
+    """
 
     def __init__(self, storage: Storage, lake_id: str, parameters: Parameters, clock: Clock) -> None:
         self.lake_id = lake_id
@@ -154,15 +163,17 @@ class Commits:
         holder = paths.new_id()
         log = TransactionLog(storage, parameters, clock, f"{socket.gethostname()} {os.getpid()} {holder[:8]}")
 
-        def table(name: str) -> DeltaLog:
-            from lake.tables.delta import DeltaLog  # what only reads a lake has no need of deltalake
+        def open_delta_log(name: str) -> DeltaLog:
+            from lake.tables.delta import DeltaLog  # Readers do not need to load deltalake.
 
             return DeltaLog(storage, paths.table_folder(name), lake_id, parameters.snapshots_kept_s)
 
         self._clock = clock
         self._newest_files: dict[str, FilesAt] = {}
         self._widening_refused: dict[tuple[str, int | None, tuple[tuple[str, str], ...]], str] = {}
-        self._coordinator = Coordinator(log, table, clock, holder, NEAR if storage.options() is None else REMOTE)
+        self._coordinator = Coordinator(
+            log, open_delta_log, clock, holder, NEAR if storage.options() is None else REMOTE
+        )
         self._holder = holder
         self._held_rows: HeldRows | None = None
 
@@ -175,11 +186,11 @@ class Commits:
         self.close()
 
     def close(self) -> None:
-        """Give back the leader lease, if this handle holds it. The handle stays usable."""
+        """Release the leader lease, if this handle holds it. The handle stays usable."""
         self._coordinator.release()
 
     def chain(self, job: str, partition: int) -> ChainHead:
-        """Where (`job`, `partition`) stands, decided transactions included that no reader sees yet."""
+        """Return the consumer position of `job` in `partition`, including commits that are not published yet."""
         from lake.tables.staging import read_blob
 
         while True:
@@ -189,14 +200,14 @@ class Commits:
             try:
                 state = joined([read_blob(self._storage, blob) for blob in (head.state.base, *head.state.deltas)])
             except StopError:
-                # The chain may have moved on meanwhile, and the old state been deleted.
+                # The position may have advanced in the meantime, and its old state file been deleted.
                 if self._coordinator.view(lambda log_state: log_state.chains.get((job, partition))) == head:
                     raise
                 continue
             return ChainHead(head.transaction, head.offset, head.topic_id, head.last_record_crc, state)
 
     def chains(self) -> dict[tuple[str, int], ChainState]:
-        """(job, partition) -> where it stands, with decided transactions that no reader sees yet."""
+        """Return all consumer positions by (job, partition), including commits that are not published yet."""
         return self._coordinator.view(lambda log_state: dict(log_state.chains))
 
     def pinned(self) -> Pinned:
@@ -207,43 +218,43 @@ class Commits:
         """
         from lake.backup import Pinned
 
-        self.close()  # or the copy would have us for its leader
+        self.close()  # Otherwise the copy would record this process as its leader.
         return Pinned.of(self._storage, self._coordinator)
 
     def progress(self) -> Progress:
-        """How far the lake is."""
+        """Return which transactions are committed and which are published."""
         return self._coordinator.view(progress_of)
 
     def check(self, table: str, rows: pa.Table) -> pa.Table:
-        """`rows` as `table` takes them (columns in its order, absent ones null, wider types where it can have them).
-        RejectError naming what does not fit.
-        """
+        """Return `rows` as `table` would store them. See `Lake.check()`."""
         from lake.tables.staging import checked
 
-        known = self._coordinator.view(_columns_by_table)
-        wider = wider_types(known.get(table, ()), rows.schema, table)
-        fit = checked(table, rows, known)
+        schemas = self._coordinator.view(_columns_by_table)
+        wider = wider_types(schemas.get(table, ()), rows.schema, table)
+        conformed = checked(table, rows, schemas)
         if wider:
             self._check_widening(table, wider)
-        return fit
+        return conformed
 
     def _check_widening(self, table: str, wider: Mapping[str, str]) -> None:
-        """See `changes.schema_evolution`. What is refused is asked again for each batch, so the answer is kept until
-        the table changes."""
+        """Raise RejectError if the columns cannot be widened (see `user_transactions/schema_evolution.py`).
+
+        A rejected type comes again with every batch, so the rejection is cached until the table changes.
+        """
         from lake.user_transactions.schema_evolution import check_widening
 
         snapshot = self.snapshot(held=False)
-        asked = table, snapshot.versions.get(table), tuple(wider.items())
-        if asked not in self._widening_refused:
+        cache_key = table, snapshot.versions.get(table), tuple(wider.items())
+        if cache_key not in self._widening_refused:
             try:
                 check_widening(snapshot, table, wider)
             except RejectError as error:
                 if len(self._widening_refused) >= _REFUSALS_KEPT:
                     self._widening_refused.clear()
-                self._widening_refused[asked] = str(error)
+                self._widening_refused[cache_key] = str(error)
             else:
                 return
-        raise RejectError(self._widening_refused[asked])
+        raise RejectError(self._widening_refused[cache_key])
 
     def prepare(
         self,
@@ -252,30 +263,33 @@ class Commits:
         *,
         removals: Mapping[str, Removal] | None = None,
     ) -> Prepared:
-        """Stage `appends` (table name -> rows), `links`, and what stays of the files of `removals`, durably and unseen;
-        a table without rows is created too.
+        """Write a transaction's files durably, without making them visible.
 
-        Where rows have a wider type than their table, its files are written anew.
+        `appends` maps table names to rows; a missing table is created, even for zero rows. `links` advance consumer
+        positions. `removals` name files to remove, and the rows to keep from them. If rows have a wider type than their
+        table, all files of that table are rewritten.
 
-        RejectError: rows that do not fit. RetryError: storage, or too many decisions wait to be applied.
+        Raises:
+            RejectError: The rows do not conform to a table's schema.
+            RetryError: The storage failed, or too many commits are waiting to be applied.
         """
         from lake.tables.staging import Removal, stage
 
-        def ready(log_state: LogState) -> tuple[str, dict[str, tuple[Column, ...]], dict[tuple[str, int], State]]:
+        def read_state(log_state: LogState) -> tuple[str, dict[str, tuple[Column, ...]], dict[tuple[str, int], State]]:
             if len(log_state.pending) >= PENDING_MAX:
                 raise RetryError(
-                    f"{len(log_state.pending)} decided transactions wait to be applied, the most is {PENDING_MAX}; "
+                    f"{len(log_state.pending)} committed transactions are waiting to be applied (limit {PENDING_MAX}); "
                     "is a process applying them?"
                 )
             changed = [(link.job, link.partition) for link in links if link.is_change]
             states = {key: log_state.chains[key].state for key in changed}
             return paths.new_staging(log_state.number), _columns_by_table(log_state), states
 
-        staging, known, states = self._coordinator.view(ready)
+        staging, schemas, states = self._coordinator.view(read_state)
         removed = dict(removals or {})
-        wider = _wider(known, appends)
+        wider = _wider(schemas, appends)
         if not wider:
-            return stage(self._storage, staging, known, appends, links, removed, states)
+            return stage(self._storage, staging, schemas, appends, links, removed, states)
         from lake.user_transactions.schema_evolution import check_widening
         from lake.user_transactions.table_migration import Widened, live_tables
 
@@ -284,30 +298,32 @@ class Commits:
         for table, types in wider.items():
             check_widening(snapshot, table, types, _paths(removed.get(table)))
             if table in removed:
-                columns = columns_with(known[table], appends[table].schema, table)
+                columns = columns_with(schemas[table], appends[table].schema, table)
                 removed[table] = Removal(removed[table].files, _fitted(removed[table].rest, columns, table))
-        staged = stage(self._storage, staging, known, appends, links, removed, states)
-        narrow = {table: known[table] for table in wider}
+        staged = stage(self._storage, staging, schemas, appends, links, removed, states)
+        old_schemas = {table: schemas[table] for table in wider}
         prepared = Widened(
             self._storage,
             staged,
-            narrow,
+            old_schemas,
             lambda: self._coordinator.view(lambda log_state: live_tables(log_state, wider)),
         )
         try:
             prepared.catch_up()
         except BaseException:
-            # Nobody but this call knows the id, and it will never be decided.
+            # Only this call knows the staging id, so it can never be committed.
             self._delete(prepared)
             raise
         return prepared
 
     def commit(self, prepared: Prepared) -> int:
-        """Commit what was prepared; the transaction's number. Committing again gives the same number.
+        """Commit a prepared transaction and return its number. Committing it again returns the same number.
 
-        FencedError: it does not count, since another process moved on (the message says what to do), and what was
-        staged is deleted. RetryError: not known yet; call it again with the same argument. RejectError: as `prepare`,
-        since the table has got other rows."""
+        Raises:
+            FencedError: Another process got there first. The staged files are deleted, and the message says what to do.
+            RetryError: The outcome is unknown. Call again with the same argument.
+            RejectError: A table that is being widened has received rows that cannot be converted.
+        """
         while True:
             try:
                 return self._coordinator.commit(prepared.decision)
@@ -322,8 +338,9 @@ class Commits:
                 raise
 
     def _discard(self, prepared: Prepared) -> None:
-        """Delete what was staged for a decision that was refused; when the log cannot say now that it stays so,
-        maintenance does it later."""
+        """Delete the staged files of a rejected commit. If the abort cannot be recorded now, maintenance deletes them
+        later.
+        """
         if prepared.paths():
             with suppress(RetryError, StopError):
                 self.abort(prepared)
@@ -333,62 +350,76 @@ class Commits:
             self._storage.delete(path)
 
     def publish(self) -> int:
-        """Bring all decided transactions into the tables and publish the snapshot; the last published transaction.
+        """Apply all pending commits to the tables, publish the snapshot, and return the last published transaction.
 
-        Does nothing while another live process holds the leader lease. RetryError: not now, call it again.
+        Nothing is applied while another live process holds the leader lease. Raise RetryError on a temporary failure.
         """
         return self._coordinator.apply()
 
     def write(self, appends: Mapping[str, pa.Table], links: Sequence[Link] = ()) -> int:
-        """`prepare`, `commit` and `publish`; the transaction's number."""
+        """Prepare, commit and publish a transaction, and return its number."""
         number = self.commit(self.prepare(appends, links))
         self.publish()
         return number
 
     def abort(self, prepared: Prepared) -> int | None:
-        """Give up what was prepared, and delete it, once the log says that it is never decided; its number, and nothing
-        is deleted, when it is decided. RetryError: not known; call it again. StopError: the log has forgotten."""
+        """Record that `prepared` will never be committed, delete its files, and return None.
+
+        If it has been committed already, delete nothing and return its transaction number.
+
+        Raises:
+            RetryError: The outcome is unknown; call again.
+            StopError: The staging id is so old that the transaction log no longer knows its outcome.
+        """
         staging = prepared.decision.staging
         if self._coordinator.give_up(staging):
             self._delete(prepared)
             return None
         number = self._coordinator.view(lambda log_state: log_state.decided.get(staging))
         if number is None:
-            raise StopError(f"what was staged as {staging} is too old for the log to say whether it counts")
+            raise StopError(f"the transaction staged as {staging} is too old to tell whether it was committed")
         return number
 
     def hold(self, appends: Mapping[str, pa.Table], links: Sequence[Link]) -> bool:
-        """Let readers see `appends`, which a transaction with `links` will have later, with all that was held by this
-        handle before (see `held_rows`). False: not these; commit them now.
+        """Make `appends` visible to readers before the transaction with `links` commits them.
 
-        FencedError: as `commit`. RetryError: storage."""
+        They replace what this handle exposed before, so they must include those rows (see `uncommitted_rows.py`).
+        Return False if the rows cannot be exposed and must be committed now.
+
+        Raises:
+            FencedError: Another process has advanced one of the consumer positions.
+            RetryError: The storage failed.
+        """
         from lake.tables.staging import checked, is_new_schema
         from lake.uncommitted_rows import HELD_BYTES_MAX
 
-        def moment(log_state: LogState) -> tuple[dict[str, tuple[Column, ...]], set[str], list[int], int]:
+        def read_state(log_state: LogState) -> tuple[dict[str, tuple[Column, ...]], set[str], list[int], int]:
             chains = [log_state.chains.get((link.job, link.partition)) for link in links]
             tables = set(log_state.published.versions) if log_state.published else set[str]()
             numbers = [chain.transaction if chain else 0 for chain in chains]
             return _columns_by_table(log_state), tables, numbers, log_state.published_through
 
-        known, tables, numbers, published = self._coordinator.view(moment)
+        schemas, tables, numbers, published = self._coordinator.view(read_state)
         if numbers != [link.origin_transaction for link in links]:
-            raise FencedError("another process has moved on these partitions; load their chains again")
-        # What goes on from a transaction that is not published would hide what was held before that.
+            raise FencedError("another process has advanced these partitions; reload their consumer positions")
+        # Rows that continue from an unpublished transaction would hide the rows that were exposed before it.
         if max(numbers, default=0) > published or not appends.keys() <= tables:
             return False
-        if any(is_new_schema(name, rows, known) for name, rows in appends.items()):
+        if any(is_new_schema(name, rows, schemas) for name, rows in appends.items()):
             return False
-        fitting = {name: checked(name, rows, known) for name, rows in appends.items()}
-        size = sum(rows.nbytes for rows in fitting.values()) + sum(len(link.state) for link in links)
+        conformed = {name: checked(name, rows, schemas) for name, rows in appends.items()}
+        size = sum(rows.nbytes for rows in conformed.values()) + sum(len(link.state) for link in links)
         if size > HELD_BYTES_MAX:
             return False
-        self._held().write(fitting, links, self._clock.time_us())
+        self._held().write(conformed, links, self._clock.time_us())
         return True
 
     def settle(self, chains: Collection[tuple[str, int]] | None = None) -> int:
-        """Commit what anybody holds, or only what moves on one of the (job, partition) in `chains`; the last
-        transaction that this made, 0 for none. RetryError."""
+        """Commit the uncommitted rows of all workers, or only those that advance a (job, partition) in `chains`.
+
+        Return the number of the last transaction created, or 0 if there was none. Raise RetryError if the storage
+        fails.
+        """
         names = self._storage.list(paths.HELD)
         if not names:
             return 0
@@ -397,7 +428,8 @@ class Commits:
         for held in held_rows.read(names):
             if chains is not None and held.chains.isdisjoint(chains):
                 continue
-            # Refused: somebody has gone on, or changed the table. The rows are in the log.
+            # A rejection means that the position has advanced or the table has changed. The rows are still in the
+            # message log.
             with suppress(FencedError, RejectError):
                 if self._coordinator.view(lambda log_state: held_rows.is_next(held, log_state)):  # noqa: B023
                     number = self.commit(self.prepare(held.tables, held.links))
@@ -412,33 +444,36 @@ class Commits:
         return self._held_rows
 
     def snapshot(self, at: int | str | datetime | None = None, *, held: bool = True) -> Snapshot:
-        """The last published snapshot, and with `held` the rows that workers hold for their next transactions; with a
-        number, the first that holds that transaction; with a time (a datetime, text in ISO 8601, or like "10 minutes
-        ago"), the last that was published by then.
+        """Return the snapshot that `at` selects. See `Lake.snapshot()` for its values and the errors.
 
-        RejectError: it is older than what is kept, or not there yet. RetryError: `at` is not published yet.
+        With `held`, the latest snapshot also includes the workers' uncommitted rows.
         """
         now_us = self._clock.time_us()
-        wanted = parsed_at(at, now_us) if isinstance(at, str) else at
-        # Before the log: what is held takes the place of what was published then.
+        target = parsed_at(at, now_us) if isinstance(at, str) else at
+        # Read the uncommitted rows before the transaction log. If they are committed in between, the published snapshot
+        # has them instead.
         names = self._storage.list(paths.HELD) if held and at is None else []
-        others = self._held().read(names) if names else []
+        uncommitted = self._held().read(names) if names else []
 
-        def found(log_state: LogState) -> tuple[int, dict[str, TableAt], list[Held]]:
-            return *pinned(log_state, wanted, now_us), self._held().counting(others, log_state) if others else []
+        def read_state(log_state: LogState) -> tuple[int, dict[str, TableAt], list[Held]]:
+            return *pinned(log_state, target, now_us), self._held().counting(
+                uncommitted, log_state
+            ) if uncommitted else []
 
-        transaction, tables, counting = self._coordinator.view(found)
-        return Snapshot(self._storage, transaction, tables, self._newest_files, counting)
+        transaction, tables, visible = self._coordinator.view(read_state)
+        return Snapshot(self._storage, transaction, tables, self._newest_files, visible)
 
     def maintenance(self, retention_s: Mapping[str, int] | None = None) -> Maintenance:
-        """What merges and deletes this lake's files, a step at a time, for one thread. Rows of the tables named in
-        `retention_s` are taken out when they are older than so many seconds."""
+        """Return a maintenance scheduler for this lake, for use by one thread.
+
+        `retention_s` maps table names to the maximum age of their rows in seconds.
+        """
         from lake.maintenance.scheduler import Maintenance, Policy
 
         return Maintenance(self._storage, self._coordinator, self._clock, Policy(retention_s=retention_s or {}))
 
     def examine(self, *, mend: bool = False, deep: bool = False, patience_s: float | None = None) -> Examination:
-        """What is wrong with the lake; see `lake.doctor`. Transactions that wait to be visible get `patience_s`."""
+        """Check the lake for problems (see `lake.doctor`). Unpublished commits get `patience_s` to become visible."""
         from lake.doctor import log_checks
 
         patience_s = log_checks.PATIENCE_S if patience_s is None else patience_s
@@ -447,14 +482,14 @@ class Commits:
         )
 
     def records(self) -> list[tuple[Record, str | None]]:
-        """The records still in the log with the reason of those that do not count, oldest first."""
+        """Return the records still in the transaction log, oldest first, each with the reason if it was rejected."""
         return self._coordinator.records()
 
 
-def _wider(known: Mapping[str, tuple[Column, ...]], appends: Mapping[str, pa.Table]) -> dict[str, dict[str, str]]:
-    """Table -> column -> type, of those columns of which `appends` has a wider one."""
-    found = {table: wider_types(known.get(table, ()), rows.schema, table) for table, rows in appends.items()}
-    return {table: types for table, types in found.items() if types}
+def _wider(schemas: Mapping[str, tuple[Column, ...]], appends: Mapping[str, pa.Table]) -> dict[str, dict[str, str]]:
+    """Return table -> column -> type for the columns where `appends` has a wider type than the table."""
+    types_by_table = {table: wider_types(schemas.get(table, ()), rows.schema, table) for table, rows in appends.items()}
+    return {table: types for table, types in types_by_table.items() if types}
 
 
 def _columns_by_table(log_state: LogState) -> dict[str, tuple[Column, ...]]:

@@ -1,8 +1,11 @@
 """A snapshot of the lake: every table at the version that one published transaction gave it.
 
-**Delivery**: a snapshot stays what it is while writers go on; what it needs is kept for `snapshots_kept_s` (an hour),
-after that reading it fails clearly. **Bounds**: file lists and results are held in memory, the lists of the
-newest versions as long as the lake's handle; no file is held open between calls."""
+Guarantees: a snapshot does not change while writers continue. Its files are retained for `snapshots_kept_s` (an hour);
+after that, reading it fails with a clear error.
+
+Limits: file lists and results are held in memory. The lists of the newest versions are cached for as long as the lake's
+handle lives. No file stays open between calls.
+"""
 
 from __future__ import annotations
 
@@ -35,13 +38,16 @@ __all__ = ["FilesAt", "Snapshot", "Table", "TableAt", "moment", "sort_newest_fir
 
 _REGISTER = re.compile(r"\b(devices|device_readings)\b")
 WIDE = "wide"
-"""A view of a row for each device and time: see `query/wide.py`. A table of that name hides it."""
+"""The name of the view with one row per device and time (see `query/wide_view.py`). A table of that name hides it."""
 
 
 @dataclass(frozen=True, slots=True)
 class TableAt:
-    """A table in a snapshot: its Delta version, its columns, whether older files may have fewer columns, and the names
-    of its files, which the lake's log tells of the last snapshot alone (None: its Delta log does)."""
+    """A table as of one snapshot.
+
+    `version` is its Delta version. `evolved` is True if older files may lack some columns. The transaction log knows
+    the names of the `files` only for the latest snapshot; if they are None, the Delta log has to be read.
+    """
 
     version: int
     schema: tuple[Column, ...]
@@ -51,20 +57,23 @@ class TableAt:
 
 @dataclass(slots=True)
 class FilesAt:
-    """The files of a table's version, which never change: where each is, and their list as `file_list` has it. Each is
-    there when it was asked for."""
+    """Cached facts about one version of a table, which never change. Each is filled in on first use.
+
+    `locations` are the locations of its files, and `file_list` is the result of `Snapshot.file_list()`.
+    """
 
     version: int
-    places: list[str] | None = None
-    listed: pa.Table | None = None
+    locations: list[str] | None = None
+    file_list: pa.Table | None = None
     saved: dict[str, SavedQuery] | None = None
 
 
 class Snapshot:
-    """All tables as of `transaction` (0: nothing is published yet).
+    """A consistent, read-only view of all tables, as returned by `Lake.snapshot()`.
 
-    `newest` is what snapshots of one lake share: table -> the files of the newest version that one has asked for.
-    `held` are the rows that are in no file yet (see `held_rows.py`)."""
+    Attributes:
+        transaction: The last transaction that the snapshot contains, or 0 if nothing is published yet.
+    """
 
     def __init__(
         self,
@@ -74,6 +83,11 @@ class Snapshot:
         newest: dict[str, FilesAt] | None = None,
         held: Sequence[Held] = (),
     ) -> None:
+        """Create a snapshot.
+
+        `newest` is a cache that all snapshots of one lake share. It has the newest version of each table that was read.
+        `held` are the workers' uncommitted rows (see `uncommitted_rows.py`).
+        """
         self.transaction = transaction
         self._storage = storage
         self._tables = dict(tables)
@@ -93,44 +107,50 @@ class Snapshot:
         return {name: table.version for name, table in self._tables.items()}
 
     def columns(self, table: str) -> tuple[Column, ...]:
-        """The columns of `table`; those of the tables everybody knows are there before the table is. RejectError."""
+        """Return the columns of `table`. Raise RejectError if there is no such table.
+
+        Built-in tables such as `readings` have their columns even before their first row is written.
+        """
         if table in self._tables:
             return known_columns(self._tables[table].schema, table)
         if table in KNOWN_TABLES:
             return defined_columns(table)
-        near = difflib.get_close_matches(table.lower(), self.tables, n=1)
+        suggestions = difflib.get_close_matches(table.lower(), self.tables, n=1)
+        hint = f"did you mean {suggestions[0]}? " if suggestions else ""
         raise RejectError(
-            f"there is no table {quoted(table)} in this snapshot; {f'did you mean {near[0]}? ' if near else ''}"
-            f"it has {', '.join(self.tables) or 'none'}"
+            f"there is no table {quoted(table)} in this snapshot; {hint}it has {', '.join(self.tables) or 'none'}"
         )
 
     def files(self, table: str) -> list[str]:
-        """Where the files of `table` are, ordered as `file_list`; none for a table that nothing was appended to."""
+        """Return the locations of the files of `table`, in the order of `file_list()`. An empty table has none."""
         return [*self._places(table)]
 
     def rows(self, table: str) -> int:
-        """How many rows `table` has (of a mergeable table: partial rows), by the statistics of its files."""
+        """Return the number of rows in `table`, from file statistics. Raise RejectError if there is no such table.
+
+        For a mergeable table, this is the number of partial rows.
+        """
         files, held = self._file_list(table), self.held_rows(table)
         in_files = int(pc.sum(files["num_records"], min_count=0).as_py()) if files.num_rows else 0
         return in_files + (held.num_rows if held is not None else 0)
 
     @property
     def has_held(self) -> bool:
-        """Whether there are rows that are in no file yet."""
+        """Whether the snapshot includes rows that are not in a data file yet."""
         return bool(self._held)
 
     @property
     def held_names(self) -> tuple[str, ...]:
-        """What tells them from those of another snapshot."""
-        return tuple(sorted(each.name for each in self._held))
+        """The names of the files with uncommitted rows. They change whenever those rows change."""
+        return tuple(sorted(batch.name for batch in self._held))
 
     @property
     def held_offsets(self) -> dict[tuple[str, int], int]:
-        """(job, partition) -> the offset of the log up to which they are."""
-        return {(link.job, link.partition): link.offset for each in self._held for link in each.links}
+        """The offset in the message log that the uncommitted rows reach, by (job, partition)."""
+        return {(link.job, link.partition): link.offset for batch in self._held for link in batch.links}
 
     def held_rows(self, table: str) -> pa.Table | None:
-        """The rows of `table` that are in no file yet; None when there are none."""
+        """Return the uncommitted rows of `table`, or None if there are none."""
         if not self._held:
             return None
         if table not in self._held_rows:
@@ -140,7 +160,7 @@ class Snapshot:
         return self._held_rows[table]
 
     def table(self, table: str) -> Table:
-        """`table` in this snapshot. RejectError: there is none."""
+        """Return `table` as of this snapshot. Raise RejectError if it does not exist."""
         return Table(self, table)
 
     def scan(
@@ -151,7 +171,7 @@ class Snapshot:
         start: datetime | str | None = None,
         end: datetime | str | None = None,
     ) -> pa.Table:
-        """`Table.scan` as a pyarrow.Table."""
+        """Read rows of `table` into a `pyarrow.Table`. See `Table.scan()` for the arguments and errors."""
         return self.table(table).scan(columns, device, start, end).arrow()
 
     def query(
@@ -162,11 +182,19 @@ class Snapshot:
         timeout_s: float | None = None,
         memory_bytes: int | None = None,
     ) -> Result:
-        """The answer to one SELECT (DuckDB's SQL, with `?` for `parameters`) over the snapshot's tables.
+        """Run one SELECT statement on the snapshot's tables.
 
-        A mergeable table is folded; its partial rows are `<table>_partials`. `wide` has the readings with a column for
-        each name. RejectError: the SQL is wrong, wants
-        anything but to read these tables, takes longer than `timeout_s`, or needs more than `memory_bytes`.
+        A mergeable table is read with its partial rows merged; `<table>_partials` has them unmerged. The view `wide`
+        has the readings with one column per name.
+
+        Args:
+            sql: The statement, in DuckDB's SQL.
+            parameters: A value for each `?` in `sql`.
+            timeout_s: The time limit in seconds. By default there is none.
+            memory_bytes: The memory limit. The default is 80 % of the machine's memory.
+
+        Raises:
+            RejectError: The SQL is invalid, does anything other than read these tables, or exceeds a limit.
         """
         from lake.query.engine import Limits, run
 
@@ -181,8 +209,11 @@ class Snapshot:
         memory_bytes: int | None = None,
         batch_rows: int | None = None,
     ) -> AbstractContextManager[Answer]:
-        """As `query`, for an answer of any size: a context in which its batches come one after the other, each of at
-        most `batch_rows`."""
+        """Run a query whose result may not fit in memory.
+
+        Return a context manager whose value iterates once over `pyarrow.RecordBatch` objects of at most `batch_rows`
+        rows (by default a million). The other arguments and the errors are those of `query()`.
+        """
         from lake.query.engine import BATCH_ROWS, Limits, answering
 
         limits = Limits(timeout_s, memory_bytes)
@@ -190,43 +221,45 @@ class Snapshot:
 
     @property
     def saved(self) -> dict[str, SavedQuery]:
-        """The tables that are queries, by name (see `query/saved.py`)."""
+        """The SQL views that jobs have saved, by name (see `query/saved_queries.py`)."""
         if JOB_TABLES not in self._tables:
             return {}
-        at = self._files_at(JOB_TABLES)
-        if at.saved is None:
+        cache = self._files_at(JOB_TABLES)
+        if cache.saved is None:
             from lake.query.engine import run
             from lake.query.saved_queries import saved_in
 
             rows = run([self._relation(JOB_TABLES, self._places(JOB_TABLES))], f"FROM {JOB_TABLES}").arrow()
-            at.saved = saved_in(rows)
-        return {name: each for name, each in at.saved.items() if name not in self._tables}
+            cache.saved = saved_in(rows)
+        return {name: query for name, query in cache.saved.items() if name not in self._tables}
 
     def _relations(self, sql: str) -> list[Relation]:
+        """Return the tables and views that `sql` may read."""
         relations = {}
         saved: list[SavedQuery] = []
-        if found := self.saved:
+        if all_saved := self.saved:
             from lake.query.saved_queries import wanted_by
 
-            saved = wanted_by(sql, found)
-        text = "\n".join([sql, *(each.query for each in saved)]).lower().replace("mean_of", "mean_of readings_1m")
-        wide = WIDE not in self._tables and re.search(rf"\b{WIDE}\b", text) is not None
-        register = _REGISTER.search(text) is not None
+            saved = wanted_by(sql, all_saved)
+        text = "\n".join([sql, *(query.query for query in saved)]).lower().replace("mean_of", "mean_of readings_1m")
+        uses_wide = WIDE not in self._tables and re.search(rf"\b{WIDE}\b", text) is not None
+        uses_registry = _REGISTER.search(text) is not None
         for table in sorted({*self._tables, *KNOWN_TABLES}):
-            # Naming a table is what makes its files be looked up; a query that finds its way to another gets an error.
-            named = table in text or (wide and table in (READINGS, READINGS_TEXT))
-            named = named or (register and table in (READINGS, "edgewater_devices", "edgewater_limits"))
-            relations[table] = self._relation(table, self._places(table) if named else None)
-        if wide:
+            # Files are listed only for tables that the SQL names. A query that reaches another table indirectly gets an
+            # error.
+            is_named = table in text or (uses_wide and table in (READINGS, READINGS_TEXT))
+            is_named = is_named or (uses_registry and table in (READINGS, "edgewater_devices", "edgewater_limits"))
+            relations[table] = self._relation(table, self._places(table) if is_named else None)
+        if uses_wide:
             relations[WIDE] = self._wide()
         elif WIDE not in self._tables and (relations[READINGS].files or relations[READINGS].rows is not None):
             relations[READINGS] = replace(relations[READINGS], names=lambda: self._names(READINGS))
-        registered = []
-        if register:
+        registry_relations = []
+        if uses_registry:
             from lake.devices.registry_tables import DEVICES, views_over
 
-            registered = views_over(self.tables, self.stored_columns(DEVICES), self.devices())
-        return [*relations.values(), *registered, *(self._asked(each) for each in saved)]
+            registry_relations = views_over(self.tables, self.stored_columns(DEVICES), self.devices())
+        return [*relations.values(), *registry_relations, *(self._asked(query) for query in saved)]
 
     @staticmethod
     def _asked(saved: SavedQuery) -> Relation:
@@ -235,7 +268,7 @@ class Snapshot:
         return Relation(saved.name, (), None, select=saved.query, job=saved.job)
 
     def devices(self) -> list[str]:
-        """Every device that the readings have rows of, by name."""
+        """Return the sorted names of all devices that have rows in `readings`."""
         return self._names(READINGS, "device") if READINGS in self._tables else []
 
     def _names(self, table: str, column: str = "name") -> list[str]:
@@ -249,91 +282,108 @@ class Snapshot:
         from lake.query.engine import Relation
         from lake.query.wide_view import wide_columns, wide_sql
 
-        shown = wide_columns(self._names(READINGS), self._names(READINGS_TEXT))
+        reading_columns = wide_columns(self._names(READINGS), self._names(READINGS_TEXT))
         columns = [Column("device", "string"), Column("ts", "timestamp")]
-        columns += [Column(each.name, "string" if each.is_text else "double") for each in shown]
-        return Relation(WIDE, tuple(columns), None, select=wide_sql(shown))
+        columns += [Column(column.name, "string" if column.is_text else "double") for column in reading_columns]
+        return Relation(WIDE, tuple(columns), None, select=wide_sql(reading_columns))
 
     def relation(self, table: str, conditions: Sequence[tuple[str, str, object]] = ()) -> Relation:
-        """`table` for a query, with those files that may have rows for which all (column, operator, value) hold."""
+        """Return `table` as a relation, limited to the files that may have rows matching every (column, operator,
+        value).
+        """
         return self._relation(table, self._locations(table, _pruned(self._file_list(table), conditions)))
 
     def with_files(self, table: str, files: list[str]) -> Relation:
-        """`table` for a query, with those of its `files` alone, and the rows that are in none yet."""
+        """Return `table` as a relation over only `files` and the uncommitted rows."""
         return self._relation(table, files)
 
     def stored_columns(self, table: str) -> tuple[Column, ...]:
-        """The columns that `table` has, without those that its definition got since; none if it is not there."""
+        """Return the columns of `table` as stored, or an empty tuple if it does not exist.
+
+        Unlike `columns()`, this omits columns that were added to a built-in table's definition since it was written.
+        """
         return self._tables[table].schema if table in self._tables else ()
 
     def file_list(self, table: str) -> pa.Table:
-        """The files of `table`: `path` in its folder, `size_bytes`, `num_records`, `min.<column>`, `max.<column>`."""
+        """Return a row for each file of `table`, newest first.
+
+        The columns include `path` (within the table's folder), `size_bytes`, `num_records`, `min.<column>` and
+        `max.<column>`.
+        """
         return self._file_list(table)
 
     def stored(self, table: str, files: pa.Table, file_column: str | None = None) -> Relation:
-        """For a query, the rows of `files` (of `file_list`), and those that are in none yet, as they are stored;
-        `file_column` tells where each is."""
+        """Return a relation over `files` (rows of `file_list()`) and the uncommitted rows, with the stored columns.
+
+        If `file_column` is given, an extra column of that name holds each row's file.
+        """
         from lake.query.engine import Relation
 
-        at = self._tables[table]
-        places = self._locations(table, files)
+        version = self._tables[table]
+        locations = self._locations(table, files)
         held = self.held_rows(table)
         if held is not None:
-            held = held.select([column.name for column in at.schema])
-        return Relation(table, at.schema, places, at.evolved, self._storage.filesystem(), file_column, held)
+            held = held.select([column.name for column in version.schema])
+        return Relation(
+            table, version.schema, locations, version.evolved, self._storage.filesystem(), file_column, held
+        )
 
     def newest(self, table: str, column: str, files_max: int) -> tuple[Relation, datetime | None]:
-        """`table` with only those `files_max` files that have the highest values in the timestamp `column`, and a
-        moment that no value in the other files is after (None: there are no others). Files without bounds are always
-        included."""
+        """Return a relation over the `files_max` files with the highest values in the timestamp `column`, and a cutoff.
+
+        No value in the omitted files is later than the cutoff, which is None if no file is omitted. Files without
+        bounds are always included.
+        """
         files, high = self._file_list(table), f"max.{column}"
         if files.num_rows <= files_max or high not in files.column_names:
             return self.relation(table), None
         ordered, count = sort_newest_first(files, column), files_max + files[high].null_count
-        rest = ordered[high][count].as_py() if count < files.num_rows else None
-        before = None if rest is None else rest if rest.tzinfo else rest.replace(tzinfo=UTC)
+        next_highest = ordered[high][count].as_py() if count < files.num_rows else None
+        before = (
+            None if next_highest is None else next_highest if next_highest.tzinfo else next_highest.replace(tzinfo=UTC)
+        )
         return self._relation(table, self._locations(table, ordered.slice(0, count))), before
 
     def _relation(self, table: str, files: list[str] | None) -> Relation:
         from lake.query.engine import Relation
 
-        columns, at = self.columns(table), self._tables.get(table)
-        evolved = at is not None and (at.evolved or columns != at.schema)
+        columns, version = self.columns(table), self._tables.get(table)
+        evolved = version is not None and (version.evolved or columns != version.schema)
         held = None if files is None else self.held_rows(table)
         return Relation(table, columns, files, evolved, self._storage.filesystem(), rows=held)
 
     def _places(self, table: str) -> list[str]:
-        found = self._files_at(table)
-        if found.places is None:
+        cache = self._files_at(table)
+        if cache.locations is None:
             names = self._tables[table].files
             if names is None:
-                found.places = self._locations(table, self._file_list(table))
+                cache.locations = self._locations(table, self._file_list(table))
             else:
-                found.places = [self._location(table, name) for name in paths.newest_first(names)]
-        return found.places
+                cache.locations = [self._location(table, name) for name in paths.newest_first(names)]
+        return cache.locations
 
     def _file_list(self, table: str) -> pa.Table:
-        found = self._files_at(table)
-        if found.listed is None:
-            from lake.tables.delta import files_at  # most queries do without deltalake, which takes long to load
+        cache = self._files_at(table)
+        if cache.file_list is None:
+            from lake.tables.delta import files_at  # deltalake is slow to import, and most queries do not need it.
 
-            listed = files_at(self._storage, paths.table_folder(table), found.version)
+            listed = files_at(self._storage, paths.table_folder(table), cache.version)
             names = pa.array(paths.newest_first(listed["path"].to_pylist()), pa.string())
-            found.listed = listed.take(pc.index_in(names, listed["path"]))
-        return found.listed
+            cache.file_list = listed.take(pc.index_in(names, listed["path"]))
+        return cache.file_list
 
     def _files_at(self, table: str) -> FilesAt:
         if table not in self._files:
-            known = self._tables.get(table)
-            if known is None:
+            current = self._tables.get(table)
+            if current is None:
                 self.columns(table)
                 return FilesAt(-1, [], pa.table({"path": pa.array([], pa.string())}))
-            found = self._newest.get(table)
-            if found is None or found.version != known.version:
-                old, found = found, FilesAt(known.version)
-                if old is None or old.version < known.version:
-                    self._newest[table] = found
-            self._files[table] = found
+            cache = self._newest.get(table)
+            if cache is None or cache.version != current.version:
+                old, cache = cache, FilesAt(current.version)
+                if old is None or old.version < current.version:
+                    self._newest[table] = cache
+            self._files[table] = cache
         return self._files[table]
 
     def _locations(self, table: str, files: pa.Table) -> list[str]:
@@ -344,7 +394,7 @@ class Snapshot:
 
 
 class Table:
-    """One table in a snapshot."""
+    """One table in a snapshot, as returned by `Lake.table()` and `Snapshot.table()`."""
 
     def __init__(self, snapshot: Snapshot, name: str) -> None:
         snapshot.columns(name)
@@ -353,7 +403,7 @@ class Table:
 
     @property
     def schema(self) -> pa.Schema:
-        """Names and types of the columns; how a column of partial rows folds is in its metadata."""
+        """The names and types of the columns. For a mergeable table, each field's metadata says how it is merged."""
         return arrow_schema(self._snapshot.columns(self.name))
 
     def scan(
@@ -363,9 +413,18 @@ class Table:
         start: datetime | str | None = None,
         end: datetime | str | None = None,
     ) -> Result:
-        """Rows (folded, if the table is mergeable) with `columns` (all), of one `device` (any), from `start` on and
-        before `end` by the table's first timestamp column (`ts`, if it has one); moments are datetimes with a time
-        zone or text like 2026-01-01T00:00Z. Files that cannot have such rows are not read. RejectError."""
+        """Read rows, skipping the files that cannot match. Partial rows of a mergeable table are merged.
+
+        Args:
+            columns: The columns to return. By default all are returned.
+            device: Return only the rows of this device.
+            start: Return only rows at or after this time, which is a datetime with a time zone or a string such as
+            "2026-01-01T00:00Z". It is compared with `ts`, or else with the table's first timestamp column.
+            end: Return only rows before this time.
+
+        Raises:
+            RejectError: A column does not exist, a time is invalid, or the table has no timestamp column to filter by.
+        """
         from lake.query.engine import run, select_sql
 
         schema = self._snapshot.columns(self.name)
@@ -383,14 +442,15 @@ class Table:
                 raise RejectError(
                     f"table {self.name} has no column {quoted(name)}; its columns are {', '.join(sorted(names))}"
                 )
-        # Of a mergeable table only keys may choose files: other columns change when partial rows are folded.
+        # In a mergeable table, only key columns can prune files, because the others change when partial rows are
+        # merged.
         keys = [condition for condition in conditions if names[condition[0]].fold in (None, "key")]
         sql, parameters = select_sql(self.name, columns, conditions)
         return run([self._snapshot.relation(self.name, keys)], sql, parameters)
 
 
 def moment(value: datetime | str) -> datetime:
-    """A point in time, UTC, from a datetime with a time zone or text in ISO 8601 with one. RejectError."""
+    """Convert a datetime or an ISO 8601 string to UTC. Raise RejectError if it is invalid or has no time zone."""
     if isinstance(value, str):
         try:
             value = datetime.fromisoformat(value)
@@ -417,17 +477,17 @@ def _time_column(times: list[str], table: str) -> str:
 
 
 def _pruned(files: pa.Table, conditions: Sequence[tuple[str, str, object]]) -> pa.Table:
-    """The files that may have rows which fulfil all conditions; a file without a statistic may."""
-    may = []
+    """Return the files that may have rows matching all conditions. A file without statistics is always included."""
+    masks = []
     for name, operator, value in conditions:
         low, high = f"min.{name}", f"max.{name}"
         if operator in ("=", "<") and low in files.column_names:
             compare = pc.less_equal if operator == "=" else pc.less
-            may.append(pc.fill_null(compare(files[low], _scalar(value, files[low].type)), True))
+            masks.append(pc.fill_null(compare(files[low], _scalar(value, files[low].type)), True))
         if operator in ("=", ">=") and high in files.column_names:
-            may.append(pc.fill_null(pc.greater_equal(files[high], _scalar(value, files[high].type)), True))
-    # Once: the list has dozens of columns.
-    return files.filter(reduce(pc.and_, may)) if may else files
+            masks.append(pc.fill_null(pc.greater_equal(files[high], _scalar(value, files[high].type)), True))
+    # Filter only once, because the list has dozens of columns.
+    return files.filter(reduce(pc.and_, masks)) if masks else files
 
 
 def _scalar(value: object, type: pa.DataType) -> pa.Scalar:

@@ -1,6 +1,6 @@
-"""Which snapshot is meant: by a transaction's number, by a time, or by how long ago.
+"""Select a snapshot by transaction number, by timestamp, or by a relative time such as "10 minutes ago".
 
-**Bounds**: snapshots that the log's state has, of the last `snapshots_kept_s`.
+Limits: only the snapshots of the last `snapshots_kept_s` are available.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def parsed_at(text: str, now_us: int) -> int | datetime:
-    """A transaction's number, or a time: ISO 8601 with a time zone, or like `10 minutes ago` before `now_us`.
+    """Parse a transaction number, an ISO 8601 time with a time zone, or a time such as `10 minutes ago`.
 
-    RejectError: it is none of these."""
+    Relative times count back from `now_us`. Raise RejectError for anything else.
+    """
     text = text.strip()
     if text.isdecimal():
         return int(text)
@@ -38,13 +39,13 @@ def parsed_at(text: str, now_us: int) -> int | datetime:
         if "time zone" in str(error):
             raise
         raise RejectError(
-            f"{quoted(text)} is no transaction and no time; write a number, a time like 2026-01-01T00:00Z, or "
+            f"{quoted(text)} is not a transaction number or a time; write a number, a time like 2026-01-01T00:00Z, or "
             '"10 minutes ago" (seconds, minutes, hours, days)'
         ) from None
 
 
 def time_text(at_us: int) -> str:
-    """A record's time for people, in UTC."""
+    """Format microseconds since 1970 as a UTC time for display."""
     try:
         return (_EPOCH + timedelta(microseconds=at_us)).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3] + "Z"
     except OverflowError:
@@ -52,9 +53,12 @@ def time_text(at_us: int) -> str:
 
 
 def pinned(log_state: LogState, at: int | datetime | None, now_us: int) -> tuple[int, dict[str, TableAt]]:
-    """The last transaction of the snapshot that `at` means (None: the newest), and its tables.
+    """Return the last transaction and the tables of the snapshot that `at` selects. None selects the latest.
 
-    RejectError: there is no such snapshot (any more). RetryError: it is not published yet."""
+    Raises:
+        RejectError: The snapshot does not exist or has expired.
+        RetryError: The transaction is not published yet.
+    """
     if at is None:
         published = log_state.published
     else:
@@ -74,7 +78,7 @@ def pinned(log_state: LogState, at: int | datetime | None, now_us: int) -> tuple
 
 
 def _at_number(log_state: LogState, at: int) -> Published:
-    """The first snapshot at or after transaction `at`."""
+    """Return the first snapshot that contains transaction `at`."""
     if at < 1:
         raise RejectError(f"transactions are numbered from 1, there is no {at}")
     if at <= log_state.forgotten_through:
@@ -82,22 +86,22 @@ def _at_number(log_state: LogState, at: int) -> Published:
             f"the snapshot at transaction {at} is not kept any more: those up to {log_state.forgotten_through} are "
             f"older than {log_state.parameters.snapshots_kept_s} s; {_kept(log_state)}"
         )
-    found = next((published for published in log_state.publications if published.through >= at), None)
-    if found is not None:
-        return found
+    snapshot = next((published for published in log_state.publications if published.through >= at), None)
+    if snapshot is not None:
+        return snapshot
     if at > log_state.number:
         raise RejectError(f"transaction {quoted(at)} does not exist, the last is {log_state.number}")
     raise RetryError(f"transaction {at} is not published yet, the last published one is {log_state.published_through}")
 
 
 def _at_time(log_state: LogState, at: datetime, now_us: int) -> Published:
-    """The last snapshot that was published at `at` or before, by the clocks of those who published."""
+    """Return the last snapshot published at or before `at`, according to the publishers' clocks."""
     at_us = (at - _EPOCH) // timedelta(microseconds=1)
     if at_us > now_us:
         raise RejectError(f"{time_text(at_us)} is in the future, it is {time_text(now_us)}; {_kept(log_state)}")
-    found = next((each for each in reversed(log_state.publications) if each.at_us <= at_us), None)
-    if found is not None:
-        return found
+    snapshot = next((published for published in reversed(log_state.publications) if published.at_us <= at_us), None)
+    if snapshot is not None:
+        return snapshot
     if log_state.forgotten_through:
         raise RejectError(
             f"the snapshot at {time_text(at_us)} is not kept any more: those older than "

@@ -1,14 +1,17 @@
-"""Rows that a worker holds for its next transaction, and that readers see already.
+"""Make the rows that a worker has not committed yet visible to readers.
 
-A transaction costs some twenty flushes of the disk. Where little comes, a worker therefore makes one in minutes, and
-writes what it will have, rows and links, to `held/<holder>-<number>.rows` meanwhile: again for each few rows, and
-without waiting for the disk. Readers take the rows of those files whose links go on from where the published snapshot
-is: once the transaction is published, its rows are in the tables' own files, and they do so no more.
+A transaction costs about twenty disk flushes, so a worker with little traffic commits only every few minutes. In
+between, it writes the rows and position updates of its next transaction to `held/<holder>-<number>.rows`. It writes a
+new file whenever a few rows arrive, without syncing it. Readers include a file only if its position updates continue
+from the published snapshot. Once the transaction is published, they no longer do, and the rows come from the tables'
+own files.
 
-**Delivery**: who reads these files, and the log after them, has each row once, and never one less than before. Anybody
-may commit what is held (`Commits.settle`), so that it can be changed; the holder then finds that its chains have moved
-on. Power loss takes the files; their rows come out of the log again. **Bounds**: HELD_BYTES_MAX of rows and
-states a file.
+Guarantees: a reader that reads these files first and the transaction log second sees each row exactly once, and never
+loses a row that it saw before. Any process may commit the rows (`Commits.flush_uncommitted()`) in order to change them;
+the worker then finds that its positions have advanced. A power loss may destroy the files, and their rows are then read
+from the message log again.
+
+Limits: a file has at most `UNCOMMITTED_BYTES_MAX` of rows and job state.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ class _Head(msgspec.Struct, frozen=True):
 
 
 class Held(msgspec.Struct, frozen=True):
-    """The transaction that somebody will make: when it was written, its links, and table -> rows."""
+    """The content of a worker's next transaction: its position updates and its rows by table, as written at `at_us`."""
 
     name: str
     at_us: int
@@ -57,16 +60,19 @@ class Held(msgspec.Struct, frozen=True):
 
     @property
     def chains(self) -> set[tuple[str, int]]:
-        """The (job, partition) that it moves on."""
+        """The (job, partition) pairs whose positions the batch advances."""
         return {(link.job, link.partition) for link in self.links}
 
-    def goes_on_from(self, at: Mapping[tuple[str, int], int]) -> bool:
-        """Whether its chains are `at` the transactions that it was made from."""
-        return all(at.get((link.job, link.partition), 0) == link.origin_transaction for link in self.links)
+    def goes_on_from(self, transactions: Mapping[tuple[str, int], int]) -> bool:
+        """Return True if the batch was built on `transactions`, the last transaction of each (job, partition)."""
+        return all(transactions.get((link.job, link.partition), 0) == link.origin_transaction for link in self.links)
 
 
 class HeldRows:
-    """One handle's view of what is held in a lake; what it writes itself takes the place of what it wrote before."""
+    """Reads the uncommitted rows of all workers, and writes those of one handle.
+
+    Each write replaces the previous one.
+    """
 
     def __init__(self, storage: Storage, holder: str) -> None:
         self._storage = storage
@@ -75,7 +81,7 @@ class HeldRows:
         self._read: dict[str, Held] = {}
 
     def write(self, tables: Mapping[str, pa.Table], links: Sequence[Link], at_us: int) -> None:
-        """Let readers see `tables`, with all that was held here before. RetryError: storage."""
+        """Make `tables` visible to readers in place of the previous write. Raise RetryError if the storage fails."""
         parts = {name: encoded_rows(rows) for name, rows in tables.items()}
         content = b"".join(parts.values())
         sizes = {name: len(part) for name, part in parts.items()}
@@ -95,19 +101,22 @@ class HeldRows:
         return f"{paths.HELD}/{self._holder}-{number}.rows"
 
     def read(self, listed: Iterable[str] | None = None) -> list[Held]:
-        """The last that each holder has written. `listed`: the names in the folder, where they are known."""
-        found: dict[str, Held] = {}
+        """Return the latest batch of each worker.
+
+        Pass the folder's file names as `listed` if they are already known.
+        """
+        by_holder: dict[str, Held] = {}
         for _ in range(_TRIES):
-            found = {}
-            found_names = self._storage.list(paths.HELD) if listed is None else listed
-            names, listed = [match for name in found_names if (match := _NAME.fullmatch(name))], None
-            for match in sorted(names, key=lambda match: -int(match[2])):
-                if match[1] not in found and (held := self._of(match[0])) is not None:
-                    found[match[1]] = held
-            if len(found) == len({match[1] for match in names}):
-                break  # else one went since it was listed, as the next one is there, or is half written
-        self._read = {held.name: held for held in found.values()}
-        return [*found.values()]
+            by_holder = {}
+            file_names = self._storage.list(paths.HELD) if listed is None else listed
+            matches, listed = [match for name in file_names if (match := _NAME.fullmatch(name))], None
+            for match in sorted(matches, key=lambda match: -int(match[2])):
+                if match[1] not in by_holder and (held := self._of(match[0])) is not None:
+                    by_holder[match[1]] = held
+            if len(by_holder) == len({match[1] for match in matches}):
+                break  # Otherwise a file was replaced after the listing, or is only half written.
+        self._read = {held.name: held for held in by_holder.values()}
+        return [*by_holder.values()]
 
     def _of(self, name: str) -> Held | None:
         if name in self._read:
@@ -116,36 +125,38 @@ class HeldRows:
         return None if content is None else _decoded(name, content)
 
     def counting(self, held: Iterable[Held], log_state: LogState) -> list[Held]:
-        """Those of `held` that go on from the published snapshot; where two do so for one chain, the newer one."""
-        at = {key: chain.transaction for key, chain in log_state.chains.items()}
+        """Return the batches that continue from the published snapshot. Of two for the same position, the newer one
+        wins.
+        """
+        transactions = {key: chain.transaction for key, chain in log_state.chains.items()}
         for record in reversed(log_state.pending.values()):
             assert isinstance(record.body, Decision), "only decisions are pending"
-            at.update({(link.job, link.partition): link.origin for link in record.body.links})
-        found: list[Held] = []
-        taken: set[tuple[str, int]] = set()
-        for each in sorted(held, key=lambda each: -each.at_us):
-            if each.goes_on_from(at) and not taken & each.chains:
-                taken |= each.chains
-                found.append(each)
-        return found
+            transactions.update({(link.job, link.partition): link.origin for link in record.body.links})
+        visible: list[Held] = []
+        covered: set[tuple[str, int]] = set()
+        for batch in sorted(held, key=lambda batch: -batch.at_us):
+            if batch.goes_on_from(transactions) and not covered & batch.chains:
+                covered |= batch.chains
+                visible.append(batch)
+        return visible
 
     def is_next(self, held: Held, log_state: LogState) -> bool:
-        """Whether `held` can be committed now."""
+        """Return True if `held` continues from the latest committed positions."""
         return held.goes_on_from({key: chain.transaction for key, chain in log_state.chains.items()})
 
     def forget(self, log_state: LogState, now_us: int) -> None:
-        """Delete what others held, when it does not count any more, and what was cut short by power loss."""
+        """Delete other workers' files that are superseded, or that a power loss has truncated."""
         held = self.read()
-        needed = {each.name for each in self.counting(held, log_state)}
-        # What went on from there a moment ago is the place of a holder that will write the next one.
-        needed |= {each.name for each in held if each.at_us > now_us - _KEPT_US}
+        needed = {batch.name for batch in self.counting(held, log_state)}
+        # Keep recent files too: their worker is about to replace them with the next one.
+        needed |= {batch.name for batch in held if batch.at_us > now_us - _KEPT_US}
         for name in self._storage.list(paths.HELD):
             if name not in needed and not name.startswith(self._holder):
                 self._storage.delete(f"{paths.HELD}/{name}")
 
 
 def encoded_rows(rows: pa.Table) -> bytes:
-    """As a stream of Arrow."""
+    """Encode `rows` as a compressed Arrow IPC stream."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, rows.schema, options=pa.ipc.IpcWriteOptions(compression="zstd")) as writer:
         writer.write_table(rows.unify_dictionaries().combine_chunks())
@@ -154,24 +165,27 @@ def encoded_rows(rows: pa.Table) -> bytes:
 
 
 def _decoded(name: str, content: bytes) -> Held | None:
-    """None: it is not whole, or of a newer version, whose rows come with their transaction."""
-    line, _, rest = content.partition(b"\n")
+    """Decode a file, or return None if it is incomplete or in a newer format.
+
+    The rows of such a file become visible when their transaction is published.
+    """
+    line, _, payload = content.partition(b"\n")
     try:
         head = unseal(line + b"\n", _FORMAT, _Head, name)
     except StopError:
         return None
-    if zlib.crc32(rest) != head.rows_crc32:
+    if zlib.crc32(payload) != head.rows_crc32:
         return None
-    tables, at = {}, 0
+    tables, offset = {}, 0
     for table, size in head.sizes.items():
-        tables[table] = pa.ipc.open_stream(pa.py_buffer(rest[at : at + size])).read_all()
-        at += size
+        tables[table] = pa.ipc.open_stream(pa.py_buffer(payload[offset : offset + size])).read_all()
+        offset += size
     return Held(name, head.at_us, head.links, tables)
 
 
 def rows_of(held: Iterable[Held], table: str, columns: tuple[Column, ...]) -> pa.Table | None:
-    """The rows of `table` in `held`, with its `columns`; None when there are none."""
+    """Return the rows of `table` in all batches, conformed to `columns`, or None if there are none."""
     schema = arrow_schema(columns)
-    parts = [fitted(each.tables[table], columns, table).cast(schema) for each in held if table in each.tables]
+    parts = [fitted(batch.tables[table], columns, table).cast(schema) for batch in held if table in batch.tables]
     rows = pa.concat_tables(parts) if parts else None
     return rows if rows is not None and rows.num_rows else None

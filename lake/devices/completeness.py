@@ -1,15 +1,17 @@
-"""Until when a lake is complete, device by device, and what is missing.
+"""Report how far the lake is complete for each device, and which data is missing.
 
-**Complete until**: the dedup state takes a device's batches in the order of their seqs, without a gap, so of one epoch
-(one opening of the device's spool, per priority) everything that the device accepted up to the acknowledged seq is in
-the lake: as rows, as a dead letter, or as a gap with its reason (table `skipped`). `complete_until` is the time of the
-device's newest reading that is in: all rows that the device accepted before it in the same epoch are in, except those
-gaps. What still waits on the device is not known here; `edgewater status` shows it.
+Deduplication accepts a device's batches in sequence and without gaps. So within one producer session (an `epoch`: one
+opening of the spool, per priority), every batch up to the acknowledged seq is in the lake: as rows, as a dead letter,
+or as a gap with its reason in the table `skipped`. `complete_until` is the time of the device's newest reading in the
+lake. All rows that the device accepted before it in the same session are in the lake, except for those gaps. The
+backlog on the device is not known here; `edgewater status` shows it.
 
-**Delivery**: reads one snapshot and the state of the default job's chains; changes nothing. **Bounds**: the newest
-reading comes from `readings_1m`'s partial rows, the time received from the `FILES_READ_MAX` newest files of `readings`
-(for a device that is not in them only that it was earlier), never from all readings; of devices without readings both
-come from so many files of each of `TABLES_READ_MAX` other tables; `GAPS_MAX` gaps, newest first.
+This module reads one snapshot and the default job's state, and changes nothing.
+
+Limits: it never scans all readings. The newest reading comes from the partial rows of `readings_1m`. The receive time
+comes from the newest `FILES_READ_MAX` files of `readings`; for a device that is not in them, only an upper bound is
+known. For devices without readings, both times come from as many files in each of `TABLES_READ_MAX` other tables. The
+newest `GAPS_MAX` gaps are listed.
 """
 
 from __future__ import annotations
@@ -33,12 +35,14 @@ FILES_READ_MAX = 64
 GAPS_MAX = 100
 TABLES_READ_MAX = 20
 _LANDED = {"ts": "timestamp", "device": "string", "received_at": "timestamp", "unset_clock": "string"}.items()
-"""Columns of every table that has a stream as it came."""
+"""The columns of every table that stores a stream as devices sent it."""
 
 
 @dataclass(frozen=True, slots=True)
 class EpochStatus:
-    """One epoch: made when by the device's clock, the last seq that is in without a gap before it, closed or not."""
+    """One producer session: its creation time by the device's clock, its last seq without a gap, and whether it is
+    closed.
+    """
 
     epoch: int
     created_s: int
@@ -48,23 +52,23 @@ class EpochStatus:
 
 @dataclass(slots=True)
 class DeviceStatus:
-    """What the lake knows of a device; times are UTC, None where it has none."""
+    """The lake's information about one device. Times are in UTC, or None if unknown."""
 
     device: str
     complete_until: datetime | None = None
     received_at: datetime | None = None
     received_before: datetime | None = None
-    """Where `received_at` is not known: it was earlier than this."""
+    """An upper bound for `received_at`, if that is unknown."""
     epochs: list[EpochStatus] = field(default_factory=list)
     batches: int = 0
     missing_rows: dict[str, int] = field(default_factory=dict)
-    """Reason -> rows of its gaps; 0 where nobody knows how many."""
+    """The number of missing rows by reason. Gaps of unknown size count as 0."""
     dead_letters: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class LakeStatus:
-    """`transaction` is the last decided one; `waiting` of the decided ones are not visible yet."""
+    """The status of a lake. `transaction` is the last commit, and `waiting` is the number of unpublished commits."""
 
     location: str
     transaction: int
@@ -76,13 +80,13 @@ class LakeStatus:
     gaps_total: int
 
 
-def lake_status(here: Commits) -> LakeStatus:
-    """The status of the lake `here`. StopError, DecodeError: a chain's state cannot be read."""
-    progress = here.progress()
-    snapshot = here.snapshot()
+def lake_status(commits: Commits) -> LakeStatus:
+    """Return the lake's status. Raise StopError or DecodeError if the default job's state cannot be read."""
+    progress = commits.progress()
+    snapshot = commits.snapshot()
     devices = _Devices()
     for partition in sorted(number for job, number in progress.chains if job == DEFAULT_JOB):
-        _add_epochs(here.chain(DEFAULT_JOB, partition).state, devices)
+        _add_epochs(commits.chain(DEFAULT_JOB, partition).state, devices)
     newest = f"SELECT device, {_newest('last_ts')} FROM readings_1m_partials GROUP BY device"  # noqa: S608 - constants
     for row in _rows(snapshot, newest):
         devices[row["device"]].complete_until = row["newest"]
@@ -95,7 +99,7 @@ def lake_status(here: Commits) -> LakeStatus:
     gaps = f"SELECT * FROM skipped ORDER BY received_at DESC, device, epoch, seq_first DESC LIMIT {GAPS_MAX}"  # noqa: S608
     (total,) = _rows(snapshot, "SELECT count(*) AS gaps FROM skipped")
     return LakeStatus(
-        here.location,
+        commits.location,
         progress.transaction,
         progress.transaction_at_us,
         progress.published,
@@ -107,7 +111,7 @@ def lake_status(here: Commits) -> LakeStatus:
 
 
 class _Devices(dict[str, DeviceStatus]):
-    """By name, made when first asked for; rows of no device count for one without a name."""
+    """Statuses by device name, created on first access. Rows without a device are counted under an empty name."""
 
     def __missing__(self, name: str) -> DeviceStatus:
         self[name] = DeviceStatus(name or "")
@@ -115,12 +119,12 @@ class _Devices(dict[str, DeviceStatus]):
 
 
 def _newest(column: str) -> str:
-    """Without what is no time: nanoseconds that a client took for microseconds are in the year 50,000."""
+    """Return SQL for the latest valid time in `column`. Nanoseconds sent as microseconds would give the year 50,000."""
     return f"max({column}) FILTER (epoch_us({column}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX}) AS newest"
 
 
 def _rows(snapshot: Snapshot, sql: str) -> list[dict[str, Any]]:
-    # Names of devices that are null become empty, so that they sort.
+    # Replace null device names with empty strings, so that they can be sorted.
     return [
         {key: value if key != "device" else value or "" for key, value in row.items()}
         for row in snapshot.query(sql).dicts()
@@ -130,14 +134,14 @@ def _rows(snapshot: Snapshot, sql: str) -> list[dict[str, Any]]:
 def _add_epochs(state: bytes, devices: _Devices) -> None:
     if not state:
         return
-    for (name, epoch), found in sorted(PartitionDedup.from_bytes(state).epochs().items()):
-        closed = found.closed_at_ms > 0
-        devices[name].epochs.append(EpochStatus(epoch, epoch_created_s(epoch), found.acknowledged, closed))
-        devices[name].batches += found.acknowledged
+    for (name, epoch), session in sorted(PartitionDedup.from_bytes(state).epochs().items()):
+        closed = session.closed_at_ms > 0
+        devices[name].epochs.append(EpochStatus(epoch, epoch_created_s(epoch), session.acknowledged, closed))
+        devices[name].batches += session.acknowledged
 
 
 def _add_received(snapshot: Snapshot, devices: _Devices) -> None:
-    """When the newest rows of each device were received, from the files that were received last."""
+    """Set when each device's newest rows were received, from the most recently received files."""
     relation, before = snapshot.newest("readings", "received_at", FILES_READ_MAX)
     sql = "SELECT device, max(received_at) AS received FROM readings GROUP BY device"
     for row in run([relation], sql).dicts():
@@ -149,7 +153,7 @@ def _add_received(snapshot: Snapshot, devices: _Devices) -> None:
 
 
 def _add_own_streams(snapshot: Snapshot, devices: _Devices) -> None:
-    """Both times of devices that send no readings, from the newest files of the tables of their own streams."""
+    """Set both times for devices that send no readings, from the newest files of their other streams' tables."""
     others = {name: device for name, device in devices.items() if device.complete_until is None and device.batches}
     for table in [name for name in snapshot.tables if name not in KNOWN_TABLES or name == "readings_text"][
         :TABLES_READ_MAX
@@ -166,5 +170,5 @@ def _add_own_streams(snapshot: Snapshot, devices: _Devices) -> None:
                 device.complete_until = _later(device.complete_until, row["newest"])
 
 
-def _later(one: datetime | None, other: datetime | None) -> datetime | None:
-    return max(filter(None, (one, other)), default=None)
+def _later(first: datetime | None, second: datetime | None) -> datetime | None:
+    return max(filter(None, (first, second)), default=None)

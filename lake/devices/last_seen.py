@@ -1,7 +1,7 @@
-"""Which devices a lake has rows of: when the last one was measured, how many, and of what.
+"""List the devices that have rows in the lake, with their last measurement time, row count and reading names.
 
-**Delivery**: reads one snapshot, changes nothing. **Bounds**: the newest files with about ROWS_READ_MAX rows together,
-of `readings_1m` (never of all readings), `readings_text` and TABLES_READ_MAX tables of other streams.
+Limits: only the newest files are read, up to about `ROWS_READ_MAX` rows in total. They come from `readings_1m` (never
+from `readings`), `readings_text` and at most `TABLES_READ_MAX` tables of other streams.
 """
 
 from __future__ import annotations
@@ -31,27 +31,29 @@ _READINGS = (("readings_1m", "last_ts", "sum(count)"), ("readings_text", "ts", "
 
 @dataclass(slots=True)
 class SeenDevice:
-    """What the lake has of a device; `readings` are names of readings, and of the tables of other streams."""
+    """A summary of one device's rows. `readings` has the names of its readings and of its other streams' tables."""
 
     device: str
     last_at: float | None = None
-    """Seconds since 1970: making datetimes would take longer than the query."""
+    """The time in seconds since 1970. Creating datetimes would take longer than the query."""
     rows: int = 0
     readings: list[str] = field(default_factory=list)
 
 
 def seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], datetime | None]:
-    """The devices by name; and from when on their rows were read, None where all were."""
-    found: dict[str, SeenDevice] = {}
+    """Return the devices by name, and the time from which rows were read. That time is None if all rows were read."""
+    devices: dict[str, SeenDevice] = {}
     since: datetime | None = None
-    room = ROWS_READ_MAX
-    own = [name for name in snapshot.tables if name not in KNOWN_TABLES and _has_device(snapshot, name)]
-    wanted = [(*each, "name") for each in _READINGS] + [(name, "ts", "count(*)", "") for name in own[:TABLES_READ_MAX]]
-    for table, time, count, name in wanted:
+    row_budget = ROWS_READ_MAX
+    stream_tables = [name for name in snapshot.tables if name not in KNOWN_TABLES and _has_device(snapshot, name)]
+    sources = [(*source, "name") for source in _READINGS] + [
+        (name, "ts", "count(*)", "") for name in stream_tables[:TABLES_READ_MAX]
+    ]
+    for table, time, count, name in sources:
         if table not in snapshot.tables:
             continue
-        files, before = _newest(snapshot.file_list(table), time, room)
-        room -= pc.sum(files["num_records"]).as_py() or 0
+        files, before = _newest(snapshot.file_list(table), time, row_budget)
+        row_budget -= pc.sum(files["num_records"]).as_py() or 0
         since = max(filter(None, (since, before)), default=None)
         relation = snapshot.stored(table, files)
         newest = f"max({time}) FILTER (epoch_us({time}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX})"
@@ -63,30 +65,30 @@ def seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], datetime | 
         merged = rows.group_by(["device", "name"]).aggregate([("last", "max"), ("rows", "sum")])
         merged = merged.sort_by([("device", "ascending"), ("name", "ascending")])
         for device, reading, last, added in zip(*(column.to_pylist() for column in merged.columns), strict=True):
-            if (one := found.get(device or "")) is None:
-                found[device or ""] = SeenDevice(device or "", last, added, [reading or ""])
+            if (summary := devices.get(device or "")) is None:
+                devices[device or ""] = SeenDevice(device or "", last, added, [reading or ""])
                 continue
-            one.last_at = max(filter(None, (one.last_at, last)), default=None)
-            one.rows += added
-            one.readings.append(reading or "")
-    return found, since
+            summary.last_at = max(filter(None, (summary.last_at, last)), default=None)
+            summary.rows += added
+            summary.readings.append(reading or "")
+    return devices, since
 
 
 def _has_device(snapshot: Snapshot, table: str) -> bool:
-    """Whether it has a stream as it came."""
+    """Return True if the table stores a stream as devices sent it."""
     return {"ts", "device", "received_at", "unset_clock"} <= {column.name for column in snapshot.columns(table)}
 
 
 def _newest(files: pa.Table, column: str, rows: int) -> tuple[pa.Table, datetime | None]:
-    """The files with the newest rows, `rows` of them or one file; and before when the others end."""
+    """Return the newest files with up to `rows` rows (at least one file), and the latest time in the others."""
     high = f"max.{column}"
     if high not in files.column_names or (pc.sum(files["num_records"]).as_py() or 0) <= rows:
         return files, None
     ordered = sort_newest_first(files, column)
-    count, room = 0, rows
+    count, row_budget = 0, rows
     for records in ordered["num_records"].to_pylist():
-        room -= records or 0
-        if room < 0 and count:
+        row_budget -= records or 0
+        if row_budget < 0 and count:
             break
         count += 1
     return ordered.slice(0, count), ordered[high][count].as_py() if count < files.num_rows else None

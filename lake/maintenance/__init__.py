@@ -1,11 +1,12 @@
-"""Maintenance of a lake beside running writers: compaction, retention, vacuum.
+"""Maintain a lake while writers are running: compaction, retention and vacuum.
 
-`compaction` and `retention` decide which files of a table, `vacuum` which files of the lake may go; they are pure.
-`rewriting` makes the new files, `work` does one step after the other under the leader lease, `pace` says how long it
-rests between. Why it is so: docs/adr/0005-lake-tables.md.
+`compaction_plan`, `retention_policy` and `vacuum_plan` are pure functions that choose files. `file_merging` writes new
+files, `scheduler` runs one step at a time under the leader lease, and `throttle` limits the rate. The reasons are in
+docs/adr/0005-lake-tables.md.
 
-Never by deltalake's `optimize.compact()`: two that run at once double every row, without an error, and it cannot carry
+deltalake's `optimize.compact()` is never used. Two concurrent runs silently duplicate every row, and it cannot carry
 the lake's application transaction.
 
-**Delivery**: whatever changes a table is a decided transaction, refused when another one took one of its files away.
+Guarantees: every change to a table is an ordinary transaction, which is rejected if another one has removed any of its
+files.
 """

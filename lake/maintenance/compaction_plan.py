@@ -1,14 +1,13 @@
-"""Which files of a table to merge next: the smallest ones, as many as possible, none that is large beside the rest.
+"""Choose the files to compact next: as many of the smallest as possible, but none that is large compared with the rest.
 
-The files are taken in the order of their rows. The longest run of the smallest files is merged in which the largest
-holds at most 1 / GROWTH of all rows. So the file that a row is in has at least GROWTH times the rows after each merge,
-and a row is rewritten at most log_GROWTH(rows of the largest file) times, however the files came. What is left alone
-grows from file to file: a run of k files that is refused has more than GROWTH / (GROWTH - 1) times the rows of the run
-of k - 1, so the number of small files is logarithmic too. (In a mergeable table rows become fewer by merging; those
-that went are not rewritten again.)
+Files are sorted by row count. The longest run of the smallest files is merged in which the largest has at most 1 /
+GROWTH of the rows. So each merge multiplies the size of a row's file by at least GROWTH, and a row is rewritten at most
+log_GROWTH(rows of the largest file) times, however the files arrived. A rejected run of k files has more than GROWTH /
+(GROWTH - 1) times the rows of the run of k - 1, so the number of small files is logarithmic too. In a mergeable table,
+compaction also reduces the number of rows.
 
-**Delivery**: pure; files that are the same give the same answer. **Bounds**: `INPUTS_MAX` files, `Limits.file_bytes`
-and `Limits.rows` of a merge; a file with half of either is left as it is.
+Limits: one merge reads at most `INPUTS_MAX` files, `MergeLimits.file_bytes` and `MergeLimits.rows`. A file that has
+half of either limit is left alone.
 """
 
 from __future__ import annotations
@@ -25,8 +24,10 @@ INPUTS_MAX = 500
 
 @dataclass(frozen=True, slots=True)
 class FileFacts:
-    """What a table's log says of a file: bytes, rows, and of the time column the lowest and highest value (microseconds
-    since 1970 UTC, None: not known) and the number of nulls."""
+    """A file's size and row count from the Delta log, and the bounds and null count of its time column.
+
+    The bounds are in microseconds since 1970, or None if unknown.
+    """
 
     path: str
     size: int
@@ -38,14 +39,14 @@ class FileFacts:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The most that one merge may read, in bytes of its files and in rows."""
+    """The maximum number of file bytes and rows that one merge may read."""
 
     file_bytes: int
     rows: int
 
 
 def to_merge(files: Iterable[FileFacts], limits: Limits) -> tuple[FileFacts, ...]:
-    """The files to merge into one; none when nothing is to be gained now."""
+    """Return the files to merge into one, or an empty tuple if no merge is worthwhile now."""
     small = sorted(
         (file for file in files if file.size * 2 < limits.file_bytes and file.rows * 2 < limits.rows),
         key=lambda file: (file.rows, file.path),

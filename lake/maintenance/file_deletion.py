@@ -1,10 +1,12 @@
-"""Deleting the files of a lake that nothing needs any more (see `vacuum` for which).
+"""Vacuum: delete the files that nothing needs any more. `vacuum_plan.py` decides which they are.
 
-**Delivery**: files are deleted one by one, by what the log's state says; whoever comes next goes on. A staging id is
-aborted in the log before the first of its files goes. **Bounds**: `DELETES_MAX` files a step; a look costs a listing of
-each table's folder, every `INTERVAL_S` while something is published or aborted, else every `IDLE_INTERVAL_S`. Where
-nothing is published any more, an orphan is gone at most a quarter of an hour after the time for which it is kept, at
-the cost of one empty transaction, and so are files that were removed."""
+Guarantees: files are deleted one by one according to the transaction log's state, so any process can continue after a
+crash. A staging id is aborted in the log before the first of its files is deleted.
+
+Limits: one step deletes at most `DELETES_MAX` files. A scan lists every table's folder. It runs every `INTERVAL_S`
+while transactions are published or aborted, and otherwise every `IDLE_INTERVAL_S`. In an idle lake, orphans and removed
+files are deleted at most a quarter of an hour after their retention time, at the cost of one empty transaction.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ from edgewater.system.crash_points import crash_point
 from lake.maintenance.file_replacement import Changing
 from lake.maintenance.vacuum_plan import Condemned, condemned
 from lake.query.spill import delete_leftovers
-from lake.stores import paths as layout
+from lake.stores import paths
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision
 
@@ -24,85 +26,94 @@ IDLE_INTERVAL_S = 600.0
 
 
 class Deleting:
-    """For one thread."""
+    """Deletes unneeded files in small steps. It is not thread-safe."""
 
-    def __init__(self, changing: Changing) -> None:
-        self._changing = changing
+    def __init__(self, context: Changing) -> None:
+        self._changing = context
         self._mark: tuple[int, ...] = ()
         self._due_s = 0.0
         self._idle_due_s = 0.0
         self._undated = False
 
     def step(self) -> str | None:
-        """Delete some files; what was done, None: there is nothing to delete now."""
-        changing, now_s = self._changing, self._changing.clock.monotonic_s()
-        mark = changing.coordinator.view(_mark)
-        if now_s < (self._idle_due_s if mark == self._mark else self._due_s) or not changing.coordinator.leads():
+        """Delete some files. Return a description, or None if there is nothing to delete now."""
+        context = self._changing
+        now_s = context.clock.monotonic_s()
+        marker = context.coordinator.view(_mark)
+        if now_s < (self._idle_due_s if marker == self._mark else self._due_s) or not context.coordinator.leads():
             return None
-        found = self._condemned()
-        for staging in found.to_abort:
+        plan = self._condemned()
+        for staging in plan.to_abort:
             crash_point("lake.vacuum.before_abort")
-            changing.coordinator.give_up(staging)
-        if found.to_abort:
-            found = self._condemned()
-        paths = [*found.orphans, *found.files][:DELETES_MAX]
-        if len(paths) == len(found.orphans) + len(found.files):
-            self._mark, self._due_s = changing.coordinator.view(_mark), now_s + INTERVAL_S
-            self._undated = found.undated
-            ripe_s = IDLE_INTERVAL_S if found.ripe_us is None else found.ripe_us / 1e6 - changing.clock.time_us() / 1e6
-            self._idle_due_s = now_s + min(max(INTERVAL_S, ripe_s), IDLE_INTERVAL_S)
-        return self._deleted(paths, min(len(found.orphans), len(paths)))
+            context.coordinator.give_up(staging)
+        if plan.to_abort:
+            plan = self._condemned()
+        file_paths = [*plan.orphans, *plan.files][:DELETES_MAX]
+        if len(file_paths) == len(plan.orphans) + len(plan.files):
+            self._mark = context.coordinator.view(_mark)
+            self._due_s = now_s + INTERVAL_S
+            self._undated = plan.undated
+            next_abort_in_s = (
+                IDLE_INTERVAL_S if plan.ripe_us is None else plan.ripe_us / 1e6 - context.clock.time_us() / 1e6
+            )
+            self._idle_due_s = now_s + min(max(INTERVAL_S, next_abort_in_s), IDLE_INTERVAL_S)
+        return self._deleted(file_paths, min(len(plan.orphans), len(file_paths)))
 
-    def _deleted(self, paths: list[str], orphans: int) -> str | None:
-        changing = self._changing
-        if paths:
+    def _deleted(self, file_paths: list[str], orphans: int) -> str | None:
+        context = self._changing
+        if file_paths:
             crash_point("lake.vacuum.before_delete")
-        for path in paths:
-            changing.storage.delete(path)
+        for path in file_paths:
+            context.storage.delete(path)
             crash_point("lake.vacuum.between")
-        changing.report.orphans_deleted += orphans
-        changing.report.files_deleted += len(paths) - orphans
-        temporary = changing.storage.leftovers()[:DELETES_MAX]
+        context.report.orphans_deleted += orphans
+        context.report.files_deleted += len(file_paths) - orphans
+        temporary = context.storage.leftovers()[:DELETES_MAX]
         for path in temporary:
-            changing.storage.delete(path)
+            context.storage.delete(path)
         leftovers = len(temporary) + delete_leftovers()
-        if not paths and not leftovers:
+        if not file_paths and not leftovers:
             return None
-        return (
-            f"deleted {len(paths) - orphans} files that nothing needs, {orphans} orphans, {leftovers} temporary files"
-        )
+        unneeded = len(file_paths) - orphans
+        return f"deleted {unneeded} files that nothing needs, {orphans} orphans, {leftovers} temporary files"
 
     def _condemned(self) -> Condemned:
-        changing = self._changing
+        context = self._changing
         tables = {
-            *changing.storage.list(layout.TABLES),
-            *changing.coordinator.view(lambda log_state: list(log_state.tables)),
+            *context.storage.list(paths.TABLES),
+            *context.coordinator.view(lambda log_state: list(log_state.tables)),
         }
-        folders = [layout.STATES, *(layout.table_folder(table) for table in sorted(tables))]
-        paths = [f"{folder}/{name}" for folder in folders for name in changing.storage.list(folder)]
-        now_us = changing.clock.time_us()
-        return changing.coordinator.view(lambda log_state: condemned(log_state, paths, now_us))
+        folders = [paths.STATES, *(paths.table_folder(table) for table in sorted(tables))]
+        file_paths = [f"{folder}/{name}" for folder in folders for name in context.storage.list(folder)]
+        now_us = context.clock.time_us()
+        return context.coordinator.view(lambda log_state: condemned(log_state, file_paths, now_us))
 
     def tick(self) -> str | None:
-        """Where nothing is written any more, a transaction without changes lets time pass: removed files may go, and
-        the time of an orphan is known from then on."""
-        changing, now_us = self._changing, self._changing.coordinator.time_us()
+        """Commit an empty transaction if an idle lake's clock must advance before files can be deleted.
 
-        def waits(log_state: LogState) -> bool:
+        This lets removed files expire, and gives orphans a known age. Return a description, or None if it was not
+        needed.
+        """
+        context = self._changing
+        now_us = context.coordinator.time_us()
+
+        def is_waiting_for_clock(log_state: LogState) -> bool:
             oldest_us = now_us - log_state.parameters.snapshots_kept_s * 1_000_000
-            removed = any(next(iter(paths.values())) < oldest_us for paths in log_state.removed.values())
+            removed = any(next(iter(file_paths.values())) < oldest_us for file_paths in log_state.removed.values())
             return removed or (self._undated and log_state.clock_us < now_us - round(INTERVAL_S * 1_000_000))
 
-        if not changing.coordinator.view(waits) or not changing.coordinator.leads():
+        if not context.coordinator.view(is_waiting_for_clock) or not context.coordinator.leads():
             return None
-        if now_us > changing.clock.time_us():
-            changing.coordinator.let_time_pass()  # other records have this machine's time
-        number = changing.coordinator.commit(Decision(changing.new_staging(), {}, note="upkeep"))
-        changing.coordinator.apply()
-        self._due_s, self._undated = 0.0, False
-        return f"let time pass for what was removed, transaction {number}"
+        if now_us > context.clock.time_us():
+            # Only lease records carry the log's time; all others carry this machine's.
+            context.coordinator.let_time_pass()
+        number = context.coordinator.commit(Decision(context.new_staging(), {}, note="upkeep"))
+        context.coordinator.apply()
+        self._due_s = 0.0
+        self._undated = False
+        return f"advanced the clock so that removed files can expire, transaction {number}"
 
 
 def _mark(log_state: LogState) -> tuple[int, ...]:
-    """When none of this has changed, nothing has become free."""
+    """Return a value that changes whenever more files may have become deletable."""
     return log_state.published_through, log_state.forgotten_through, len(log_state.aborted)

@@ -1,15 +1,17 @@
-"""Making one sorted file out of several: DuckDB reads and sorts, pyarrow writes.
+"""Merge several data files into one sorted file. DuckDB reads and sorts, and pyarrow writes.
 
-Rows of several files are sorted by `device` and by the table's time column, as far as it has them, partial rows by
-their other keys too. A single file's keep their order: those of a merged one are sorted, and sorting takes memory.
-These are then folded `FOLD_ROWS` at a time, since DuckDB sorts in files when memory ends, and folds in memory only. So
-partial rows of equal key become one. Apart stay those with a null among their first or last values, since a fold of
-nulls depends on its order, and one key at the border of two such pieces: whoever reads folds them.
+Rows are sorted by `device` and the time column, where the table has them, and partial rows by their other keys too. A
+single file keeps its order, because a merged file is sorted already and sorting needs memory.
 
-**Delivery**: the file is durable when `rewritten` returns, and no decision names it yet. The number of rows is held
-against what the table's log says of the files; when they differ nothing is kept. **Bounds**: DuckDB has `memory_bytes`
-(of partial rows a half to sort and a half to fold) and one thread, and sorts beyond that in temporary files
-(`query.SPILL_MAX`); two parts of a row group's rows or `PART_BYTES` are held besides.
+Partial rows with equal keys are then merged in chunks of `MERGE_CHUNK_ROWS`, because DuckDB can sort on disk but
+aggregates only in memory. Rows with a null among their first or last values stay separate, since merging them depends
+on the order. A key may also be split across two chunks. Queries merge whatever remains.
+
+Guarantees: when `write_merged_file()` returns, the file is durable but not committed. Its row count is checked against
+the Delta log's statistics, and a mismatch fails the merge.
+
+Limits: DuckDB gets one thread and `memory_bytes` (for partial rows, half to sort and half to merge), and spills larger
+sorts to disk (`engine.SPILL_MAX`). Two parts, each of one row group or `PART_BYTES`, are held in addition.
 """
 
 from __future__ import annotations
@@ -32,17 +34,16 @@ from lake.stores.storage import Storage
 from lake.tables.aggregate import fold_sql, is_mergeable
 from lake.tables.parquet_writer import ROW_GROUP_ROWS, write_parts
 from lake.tables.schema import arrow_schema, fitted
-from lake.tables.sql_quoting import identifier as _name
-from lake.tables.sql_quoting import literal as _text
+from lake.tables.sql_quoting import identifier, literal
 from lake.transaction_log.records import Column, File
 
 __all__ = ["FOLD_ROWS", "PART_BYTES", "Source", "counted_before", "rewritten"]
 
 FOLD_ROWS = 131_072
-"""With 128 MiB, DuckDB folds three times as many rows of `readings_1m` before it slows down."""
+"""With 128 MiB, DuckDB can merge three times this many rows of `readings_1m` before it slows down."""
 
 PART_BYTES = 32 * MIB
-"""Of rows with long texts a row group has fewer: 262,144 names of 2,500 characters would be 655 MB."""
+"""Limits the size of row groups with long strings: 262,144 names of 2,500 characters would take 655 MB."""
 
 _BATCH_ROWS = 8192
 
@@ -51,7 +52,7 @@ _DEVICE = "device"
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Files of a table with its columns; `evolved` when files may lack some of them."""
+    """Files of one table, with its columns. `evolved` is True if some files may lack columns."""
 
     table: str
     columns: tuple[Column, ...]
@@ -60,12 +61,12 @@ class Source:
 
     @property
     def rows(self) -> int:
-        """Of all files."""
+        """The total number of rows in the files."""
         return sum(file.rows for file in self.files)
 
 
 def counted_before(storage: Storage, source: Source, cutoff_us: int, memory_bytes: int) -> int:
-    """How many rows of `source` have their age by a time before `cutoff_us`."""
+    """Return the number of rows in `source` whose retention time is before `cutoff_us`."""
     relation = _relation(storage, source)
     sql = f"SELECT count(*) AS rows FROM {stored_as(relation)} WHERE {_time(source)} < ?"  # noqa: S608
     result = run([relation], sql, [_moment(cutoff_us)], Limits(None, memory_bytes, 1))
@@ -77,28 +78,32 @@ def rewritten(
     source: Source,
     staging: str,
     memory_bytes: int,
-    rest: Callable[[], None],
+    throttle: Callable[[], None],
     *,
     cutoff_us: int | None = None,
     expired: int = 0,
 ) -> File:
-    """Write the rows of `source`, with `cutoff_us` without those before it (of which there are `expired`), as the one
-    file of `staging`. `rest` is called between two parts of the work, and may end it with an exception.
+    """Write the rows of `source` as the only file of `staging`.
 
-    RejectError: DuckDB cannot, for memory or a damaged file. RetryError: storage, or rows are missing.
+    With `cutoff_us`, older rows are dropped; `expired` is their number. `throttle` is called between parts of the work,
+    and may raise an exception to cancel it.
+
+    Raises:
+        RejectError: DuckDB ran out of memory, or a file is damaged.
+        RetryError: The storage failed, or the row count is wrong.
     """
     relation = _relation(storage, source)
     sql, parameters = _sorted_sql(source, stored_as(relation), cutoff_us)
-    folds = _merges(source) and is_mergeable(source.columns)
-    limits = Limits(None, memory_bytes // 2 if folds else memory_bytes, 1)
-    with answering([relation], sql, parameters, limits, batch_rows=min(_BATCH_ROWS, FOLD_ROWS)) as answer:
-        batches = _folded(answer, source, limits, rest) if folds else answer
-        parts = _parts(batches, answer.schema, source, rest)
+    merges_partials = _merges(source) and is_mergeable(source.columns)
+    limits = Limits(None, memory_bytes // 2 if merges_partials else memory_bytes, 1)
+    with answering([relation], sql, parameters, limits, batch_rows=min(_BATCH_ROWS, FOLD_ROWS)) as result:
+        batches = _folded(result, source, limits, throttle) if merges_partials else result
+        parts = _parts(batches, result.schema, source, throttle)
         file = write_parts(storage, arrow_schema(source.columns), parts, source.table, staging, 0)
-    rows, wanted = int(file.stats["numRecords"]), source.rows - expired
-    if rows > wanted or (rows < wanted and not folds) or not rows:
+    rows, expected = int(file.stats["numRecords"]), source.rows - expired
+    if rows > expected or (rows < expected and not merges_partials) or not rows:
         raise RetryError(
-            f"table {source.table}: {rows} rows were read of {len(source.files)} files, {wanted} are there"
+            f"table {source.table}: {rows} rows were read of {len(source.files)} files, {expected} are there"
         )
     storage.sync_files([paths.data_path(source.table, staging, 0)])
     return file
@@ -111,12 +116,12 @@ def _relation(storage: Storage, source: Source) -> Relation:
 
 
 def _time(source: Source) -> str:
-    """What a row's age is by, in SQL."""
+    """Return the SQL expression for the time that determines a row's age."""
     column = time_column(source.columns)
     assert column is not None, "retention is for tables that have a time column"
     if not has_marks(source.columns):
-        return _name(column)
-    return f"CASE WHEN {_name(UNSET_CLOCK)} IS NULL THEN {_name(column)} ELSE {_name(RECEIVED_AT)} END"
+        return identifier(column)
+    return f"CASE WHEN {identifier(UNSET_CLOCK)} IS NULL THEN {identifier(column)} ELSE {identifier(RECEIVED_AT)} END"
 
 
 def _moment(time_us: int) -> datetime:
@@ -131,8 +136,8 @@ def _sorted_sql(source: Source, stored: str, cutoff_us: int | None) -> tuple[str
     order = _order(source) if _merges(source) else []
     if _merges(source) and is_mergeable(source.columns):
         order += [column.name for column in source.columns if column.fold == "key" and column.name not in order]
-    kept = "" if cutoff_us is None else f" WHERE {_time(source)} >= ? OR {_time(source)} IS NULL"
-    sql = f"SELECT {_names(source.columns)} FROM {stored}{kept}"  # noqa: S608 - names are quoted
+    where = "" if cutoff_us is None else f" WHERE {_time(source)} >= ? OR {_time(source)} IS NULL"
+    sql = f"SELECT {_names(source.columns)} FROM {stored}{where}"  # noqa: S608 - names are quoted
     return sql + _ordered(order), [] if cutoff_us is None else [_moment(cutoff_us)]
 
 
@@ -142,33 +147,33 @@ def _order(source: Source) -> list[str]:
 
 
 def _ordered(names: Iterable[str]) -> str:
-    listed = ", ".join(map(_name, names))
+    listed = ", ".join(map(identifier, names))
     return f" ORDER BY {listed}" if listed else ""
 
 
 def _names(columns: Iterable[Column]) -> str:
-    return ", ".join(_name(column.name) for column in columns)
+    return ", ".join(identifier(column.name) for column in columns)
 
 
-def _folded(answer: Answer, source: Source, limits: Limits, rest: Callable[[], None]) -> Iterator[pa.RecordBatch]:
-    """The rows of `answer`, a piece after the other folded."""
-    for piece in portions(answer, answer.schema, FOLD_ROWS, limits.result_bytes // 4):
-        rest()
-        relation = Relation(source.table, source.columns, None, rows=piece)
+def _folded(result: Answer, source: Source, limits: Limits, throttle: Callable[[], None]) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of `result` with the partial rows merged, one chunk at a time."""
+    for chunk in portions(result, result.schema, FOLD_ROWS, limits.result_bytes // 4):
+        throttle()
+        relation = Relation(source.table, source.columns, None, rows=chunk)
         yield from run([relation], _folded_sql(source, stored_as(relation)), None, limits).arrow().to_batches()
 
 
 def _folded_sql(source: Source, stored: str) -> str:
-    """A SELECT of all rows, folded but those that have a null among their first or last values."""
-    ends = [name for group in _ends(source).values() for name in group]
-    apart = " OR ".join(f"{_name(name)} IS NULL" for name in ends) or "false"
+    """Return a SELECT that merges all partial rows, except those with a null among their first or last values."""
+    boundary_columns = [name for group in _ends(source).values() for name in group]
+    has_null = " OR ".join(f"{identifier(name)} IS NULL" for name in boundary_columns) or "false"
     rows = f"SELECT {_names(source.columns)} FROM {stored}"  # noqa: S608 - names are quoted
-    folded = _packed_sql(source, f"{rows} WHERE NOT ({apart})")
-    return f"SELECT * FROM ({folded} UNION ALL {rows} WHERE {apart})" + _ordered(_order(source))  # noqa: S608
+    merged = _packed_sql(source, f"{rows} WHERE NOT ({has_null})")
+    return f"SELECT * FROM ({merged} UNION ALL {rows} WHERE {has_null})" + _ordered(_order(source))  # noqa: S608
 
 
 def _ends(source: Source) -> dict[str, list[str]]:
-    """The columns that fold to a first or last value, by how they do."""
+    """Return the columns that merge to a first or last value, grouped by their merge rule."""
     groups: dict[str, list[str]] = {}
     for column in source.columns:
         if column.fold and column.fold.startswith(("first(", "last(")):
@@ -177,26 +182,31 @@ def _ends(source: Source) -> dict[str, list[str]]:
 
 
 def _packed_sql(source: Source, rows: str) -> str:
-    """A SELECT of the partial rows of `rows`, folded. Columns that fold to the first or last value by the same order
-    are folded as one structure: DuckDB then holds one state a group for all of them, a third of the memory."""
+    """Return a SELECT that merges the partial rows of `rows`.
+
+    Columns with the same first or last rule are packed into one struct. DuckDB then keeps one state per group for all
+    of them, which needs a third of the memory.
+    """
     groups = {f"edgewater ends {index}": group for index, group in enumerate(_ends(source).items())}
     packed = "".join(
-        f", {{{', '.join(f'{_text(name)}: {_name(name)}' for name in names)}}} AS {_name(pack)}"
+        f", {{{', '.join(f'{literal(name)}: {identifier(name)}' for name in names)}}} AS {identifier(pack)}"
         for pack, (_, names) in groups.items()
     )
-    taken = {
-        name: f"struct_extract({_name(pack)}, {_text(name)})" for pack, (_, names) in groups.items() for name in names
+    unpacked = {
+        name: f"struct_extract({identifier(pack)}, {literal(name)})"
+        for pack, (_, names) in groups.items()
+        for name in names
     }
-    columns = [column for column in source.columns if column.name not in taken]
+    columns = [column for column in source.columns if column.name not in unpacked]
     columns += [Column(pack, "struct", fold) for pack, (fold, _) in groups.items()]
-    folded = fold_sql(columns, f"(SELECT *{packed} FROM ({rows}))")  # noqa: S608 - names are quoted
-    selected = ", ".join(f"{taken.get(c.name, _name(c.name))} AS {_name(c.name)}" for c in source.columns)
-    return f"SELECT {selected} FROM ({folded})"  # noqa: S608
+    merged = fold_sql(columns, f"(SELECT *{packed} FROM ({rows}))")  # noqa: S608 - names are quoted
+    selected = ", ".join(f"{unpacked.get(c.name, identifier(c.name))} AS {identifier(c.name)}" for c in source.columns)
+    return f"SELECT {selected} FROM ({merged})"  # noqa: S608
 
 
 def _parts(
-    rows: Iterable[pa.RecordBatch], schema: pa.Schema, source: Source, rest: Callable[[], None]
+    rows: Iterable[pa.RecordBatch], schema: pa.Schema, source: Source, throttle: Callable[[], None]
 ) -> Iterator[pa.Table]:
     for part in portions(rows, schema, ROW_GROUP_ROWS, PART_BYTES):
-        rest()
+        throttle()
         yield fitted(part, source.columns, source.table)

@@ -1,7 +1,7 @@
-"""Changing a table's files: rows into one new file, and the decision that takes the old files out and the new one in.
+"""Replace files of a table: write their rows to one new file, and commit the swap.
 
-**Bounds**: a table whose files cannot be read is put aside for a while that doubles up to `ASIDE_S_MAX`. Where a
-merge had too little memory, those of the next `ASIDE_S_MAX` get half as many rows.
+Limits: a table whose files cannot be read is skipped for a time that doubles up to `SUSPENSION_S_MAX`. After a merge
+runs out of memory, merges get half as many rows for the next `SUSPENSION_S_MAX`.
 """
 
 from __future__ import annotations
@@ -35,8 +35,7 @@ _ROWS_MIN = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """How maintenance is done: bytes of a merged file at most, memory of DuckDB in bytes, age limit in seconds by table
-    name."""
+    """The maximum size of a merged file, DuckDB's memory limit, and the maximum age of rows by table name."""
 
     file_bytes: int = 128 * MIB
     memory_bytes: int = 256 * MIB
@@ -45,14 +44,14 @@ class Policy:
 
 @dataclass(slots=True)
 class _Trouble:
-    """A table is left alone until `until_s`."""
+    """Maintenance skips a table until `until_s` after a failure."""
 
     backoff: Backoff = field(default_factory=lambda: Backoff(_ASIDE_S, ASIDE_S_MAX))
     until_s: float = 0.0
 
 
 class Changing:
-    """What merging and retention have in common; for one thread."""
+    """The state and operations that compaction, retention and vacuum share. It is not thread-safe."""
 
     def __init__(
         self, storage: Storage, coordinator: Coordinator, clock: Clock, policy: Policy, report: Report
@@ -65,52 +64,57 @@ class Changing:
         self.tables = TableViews(storage, coordinator, clock)
         self._troubles: dict[str, _Trouble] = {}
         self._fewer: dict[str, tuple[int, float]] = {}
-        """Rows that a merge of a table may have, and until when."""
+        """By table, the reduced row limit for merges and the time until which it applies."""
 
     def is_aside(self, view: TableView) -> bool:
-        """Whether the table is left alone for now."""
-        trouble = self._troubles.get(view.name)
-        return trouble is not None and self.clock.monotonic_s() < trouble.until_s
+        """Return True if the table is being skipped after a failure."""
+        suspension = self._troubles.get(view.name)
+        return suspension is not None and self.clock.monotonic_s() < suspension.until_s
 
     def rows_max(self, view: TableView) -> int:
-        """Rows that a merge of the table may have."""
+        """Return the maximum number of rows in one merge of the table."""
         rows, until_s = self._fewer.get(view.name, (_ROWS_MAX, 0.0))
         return rows if self.clock.monotonic_s() < until_s else _ROWS_MAX
 
     def take_fewer(self, view: TableView, rows: int) -> int | None:
-        """A merge of `rows` rows had too little memory: how many the next may have, None when they are few already."""
-        fewer = max(_ROWS_MIN, rows // 2)
-        if fewer >= rows:
+        """Halve the limit after a merge of `rows` rows ran out of memory.
+
+        Return it, or None if it is at its minimum.
+        """
+        limit = max(_ROWS_MIN, rows // 2)
+        if limit >= rows:
             return None
-        self._fewer[view.name] = fewer, self.clock.monotonic_s() + ASIDE_S_MAX
-        return fewer
+        self._fewer[view.name] = limit, self.clock.monotonic_s() + ASIDE_S_MAX
+        return limit
 
     @contextmanager
     def attempt(self, view: TableView) -> Iterator[None]:
-        """Around reading and writing of the table's rows: what fails is put aside."""
+        """Suspend maintenance of the table if reading or writing its rows fails inside the context."""
         try:
             yield
         except (RejectError, RetryError):
-            trouble = self._troubles.setdefault(view.name, _Trouble())
-            trouble.until_s = self.clock.monotonic_s() + trouble.backoff.next_s()
+            suspension = self._troubles.setdefault(view.name, _Trouble())
+            suspension.until_s = self.clock.monotonic_s() + suspension.backoff.next_s()
             raise
         if view.name in self._troubles:
             self._troubles[view.name].backoff.reset()
 
     def new_staging(self) -> str:
-        """A staging id for what comes next."""
+        """Return a new staging id."""
         return self.coordinator.view(lambda log_state: paths.new_staging(log_state.number))
 
     def written(
-        self, staging: str, source: Source, rest: Callable[[], None], cutoff_us: int | None = None, expired: int = 0
+        self, staging: str, source: Source, throttle: Callable[[], None], cutoff_us: int | None = None, expired: int = 0
     ) -> File:
-        """See `rewritten`; what it raises leaves no file."""
+        """Call `write_merged_file()`, and delete the file if that fails."""
         memory_bytes = self.policy.memory_bytes
         self.report.bytes_read += sum(file.size for file in source.files)
         try:
-            file = rewritten(self.storage, source, staging, memory_bytes, rest, cutoff_us=cutoff_us, expired=expired)
+            file = rewritten(
+                self.storage, source, staging, memory_bytes, throttle, cutoff_us=cutoff_us, expired=expired
+            )
         except BaseException:
-            # Nobody but this call knows the id, and it will never be decided.
+            # Only this call knows the staging id, so it can never be committed.
             self.storage.delete(paths.data_path(source.table, staging, 0))
             raise
         self.report.bytes_written += file.size
@@ -126,8 +130,11 @@ class Changing:
         data_change: bool,
         note: str,
     ) -> int | None:
-        """Decide and apply; the transaction's number, None when it was refused and what was written is gone, or when
-        the log has forgotten whether it counts. RetryError: not known, or decided and not applied yet."""
+        """Commit and apply the replacement of `removes` by `add`, and return the transaction's number.
+
+        Return None if the commit was rejected, in which case the new file is deleted, or if the transaction log no
+        longer knows its outcome. Raise RetryError if the outcome is unknown, or the commit is not applied yet.
+        """
         change = Change(
             adds=(add,) if add else (),
             removes=tuple(RemovedFile(file.path, file.size) for file in removes),
@@ -138,7 +145,8 @@ class Changing:
             number = self.coordinator.commit(Decision(staging, {table: change}, note=note))
         except FencedError:
             self.report.given_up += 1
-            # What is too old for the log to say may have counted: only an abort says that the file is nobody's.
+            # An expired staging id may have been committed earlier. Only a recorded abort proves that the file is
+            # unused.
             if self.coordinator.give_up(staging) and add is not None:
                 self.storage.delete(paths.data_path(table, staging, 0))
             return None

@@ -1,6 +1,6 @@
-"""What maintenance has done since it began: for the status of the process that does it.
+"""Counters of the maintenance that a process has done, for its status report.
 
-**Delivery**: a hint; gone with the process. **Bounds**: one entry a table; the last error only.
+They are not persisted. There is one entry per table, and only the last error is kept.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ __all__ = ["Report", "TableSize"]
 
 @dataclass(frozen=True, slots=True)
 class TableSize:
-    """Live files of a table, and their bytes."""
+    """The number of a table's live files and their total size."""
 
     files: int
     bytes: int
@@ -21,7 +21,10 @@ class TableSize:
 
 @dataclass(slots=True)
 class Report:
-    """Counts since the process started; `last_merge_us` is a time (microseconds since 1970 UTC), 0: none yet."""
+    """Counters since the process started.
+
+    `last_merge_us` is in microseconds since 1970, or 0 before the first merge.
+    """
 
     elected: bool = False
     tables: dict[str, TableSize] = field(default_factory=dict)
@@ -39,17 +42,16 @@ class Report:
 
     @property
     def bytes_moved(self) -> int:
-        """Read and written."""
+        """The sum of the bytes read and written."""
         return self.bytes_read + self.bytes_written
 
     def failed(self, text: str) -> None:
-        """Count an error."""
         self.errors += 1
         self.last_error = text
 
     def fields(self) -> dict[str, Any]:
-        """JSON values."""
-        # Copies, since the thread that does maintenance may add a table meanwhile.
+        """Return the counters as JSON values."""
+        # Copy the tables first, because the maintenance thread may add one in the meantime.
         return {
             "elected": self.elected,
             "tables": {name: {"files": size.files, "bytes": size.bytes} for name, size in dict(self.tables).items()},

@@ -1,12 +1,12 @@
-"""How long a table's rows are kept: ages in settings, and which files an age concerns.
+"""Parse retention settings, and find the files that have expired rows.
 
-    readings=30d,readings_1m=2y        s, min, h, d, w or y (365 days) behind a whole number
+    readings=30d,readings_1m=2y        an integer followed by s, min, h, d, w or y (365 days)
 
-A row's age is by the table's time column: `ts` if it has one, else its first timestamp column. Rows without a time are
-kept. A device whose clock was not set gives rows a `ts` of 1970, and marks them in `unset_clock`: their age is by
-`received_at`, so that there is time to correct them.
+A row's age comes from the table's time column, which is `ts` or else its first timestamp column. Rows without a time
+are kept. A device whose clock is not set gives its rows a `ts` in 1970 and marks them in `unset_clock`. Their age comes
+from `received_at`, which leaves time to correct them.
 
-**Bounds**: ages from an hour to 1000 years.
+Limits: an age is between one hour and 1000 years.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ _AGE_S_MAX = 1000 * _UNITS_S["y"]
 
 @dataclass(frozen=True, slots=True)
 class Expiring:
-    """Files all of whose rows are too old, and files that may have some such rows."""
+    """The files in which all rows have expired (`whole`), and the files in which some may have (`border`)."""
 
     whole: tuple[FileFacts, ...]
     border: tuple[FileFacts, ...]
 
 
 def parsed_retention(text: str) -> dict[str, int]:
-    """Table name -> seconds. SettingsError: it cannot be understood."""
+    """Return the maximum age in seconds by table name. Raise SettingsError if `text` is invalid."""
     ages: dict[str, int] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         match = _AGE.fullmatch(part)
@@ -56,7 +56,10 @@ def parsed_retention(text: str) -> dict[str, int]:
 
 
 def time_column(columns: Iterable[Column]) -> str | None:
-    """The column that a row's age is by; None when the table has none. Of a mergeable table only a key says it."""
+    """Return the column that determines a row's age, or None if there is none.
+
+    In a mergeable table it must be a key.
+    """
     columns = list(columns)
     mergeable = any(column.fold for column in columns)
     names = [
@@ -68,16 +71,18 @@ def time_column(columns: Iterable[Column]) -> str | None:
 
 
 def has_marks(columns: Iterable[Column]) -> bool:
-    """Whether a row of these columns may say that its `ts` is of a clock that was not set."""
+    """Return True if rows with these columns can mark their `ts` as coming from a clock that was not set."""
     columns = list(columns)
     types = {column.name: column.type for column in columns}
-    known = types.get(UNSET_CLOCK) == "string" and types.get(RECEIVED_AT) == "timestamp"
-    return known and time_column(columns) == "ts"
+    has_columns = types.get(UNSET_CLOCK) == "string" and types.get(RECEIVED_AT) == "timestamp"
+    return has_columns and time_column(columns) == "ts"
 
 
 def expiring(files: Iterable[FileFacts], cutoff_us: int) -> Expiring:
-    """Which of `files` have rows before `cutoff_us`, or may have: where a bound is not known, the rows must be looked
-    at."""
+    """Find the `files` that have rows before `cutoff_us`.
+
+    A file with an unknown bound may have some, and must be read.
+    """
     whole, border = [], []
     for file in files:
         if file.high_us is not None and file.high_us < cutoff_us and not file.nulls:

@@ -1,10 +1,11 @@
-"""Retention: rows that are older than their table's age limit are taken out.
+"""Retention: delete the rows that are older than their table's maximum age.
 
-Files that are too old as a whole go without being read. A file across the border is rewritten when more than half of
-its rows are too old; that is counted, since one wrong clock makes a file's lowest and highest time say nothing.
+A file in which all rows have expired is removed without being read. A file that straddles the cutoff is rewritten once
+more than half of its rows have expired. These rows are counted, because a single wrong clock makes a file's time bounds
+meaningless.
 
-**Bounds**: `REMOVES_MAX` files a decision. A table is looked at each minute, or each hundredth of its age limit if
-that is longer; then each file across the border is counted once.
+Limits: one commit removes at most `REMOVES_MAX` files. A table is checked every minute, or every hundredth of its
+maximum age if that is longer. Each check counts the rows of each straddling file once.
 """
 
 from __future__ import annotations
@@ -27,63 +28,65 @@ _INTERVAL_S = 60.0
 
 
 class Expiry:
-    """For one thread."""
+    """Deletes expired rows in small steps. It is not thread-safe."""
 
-    def __init__(self, changing: Changing) -> None:
-        self._changing = changing
+    def __init__(self, context: Changing) -> None:
+        self._changing = context
         self._due_s: dict[str, float] = {}
         self._border: deque[tuple[str, FileFacts, int]] = deque()
 
-    def step(self, rest: Callable[[], None]) -> str | None:
-        """Take out some rows that are too old; what was done, None: there are none to be taken out now."""
-        changing = self._changing
-        now_s, now_us = changing.clock.monotonic_s(), changing.clock.time_us()
-        for view in changing.tables.views():
-            age_s = changing.policy.retention_s.get(view.name)
+    def step(self, throttle: Callable[[], None]) -> str | None:
+        """Delete some expired rows. Return a description, or None if there is nothing to delete now."""
+        context = self._changing
+        now_s, now_us = context.clock.monotonic_s(), context.clock.time_us()
+        for view in context.tables.views():
+            age_s = context.policy.retention_s.get(view.name)
             if age_s is None or now_s < self._due_s.get(view.name, now_s) or time_column(view.columns) is None:
                 continue
             cutoff_us = now_us - age_s * 1_000_000
-            found = expiring(view.files, cutoff_us)
-            if found.whole:
-                return self._whole(view, found.whole[:REMOVES_MAX])
+            expired = expiring(view.files, cutoff_us)
+            if expired.whole:
+                return self._whole(view, expired.whole[:REMOVES_MAX])
             self._due_s[view.name] = now_s + max(_INTERVAL_S, age_s / 100)
-            self._border.extend((view.name, file, cutoff_us) for file in found.border)
+            self._border.extend((view.name, file, cutoff_us) for file in expired.border)
         while self._border:
-            done = self._border_file(*self._border.popleft(), rest)
-            if done:
-                return done
+            description = self._border_file(*self._border.popleft(), throttle)
+            if description:
+                return description
         return None
 
     def _whole(self, view: TableView, files: tuple[FileFacts, ...]) -> str | None:
-        changing = self._changing
-        if not changing.coordinator.leads():
+        context = self._changing
+        if not context.coordinator.leads():
             return None
         crash_point("lake.expire.before_decide")
-        number = changing.decided(changing.new_staging(), view.name, files, None, data_change=True, note="retention")
+        number = context.decided(context.new_staging(), view.name, files, None, data_change=True, note="retention")
         if number is None:
             return None
         rows = sum(file.rows for file in files)
-        changing.report.rows_expired += rows
+        context.report.rows_expired += rows
         return f"{view.name}: {len(files)} files of {rows:,} rows were too old, transaction {number}"
 
-    def _border_file(self, table: str, file: FileFacts, cutoff_us: int, rest: Callable[[], None]) -> str | None:
-        """Rewrite `file`, of which some rows may be too old, when most are and it is still there."""
-        changing = self._changing
-        view = changing.tables.view(table)
-        if view is None or file not in view.files or changing.is_aside(view):
+    def _border_file(self, table: str, file: FileFacts, cutoff_us: int, throttle: Callable[[], None]) -> str | None:
+        """Rewrite `file` without its expired rows, if it is still in the table and most of its rows have expired."""
+        context = self._changing
+        view = context.tables.view(table)
+        if view is None or file not in view.files or context.is_aside(view):
             return None
         source = Source(table, view.columns, view.evolved, (file,))
-        with changing.attempt(view):
-            changing.report.bytes_read += file.size
-            expired = counted_before(changing.storage, source, cutoff_us, changing.policy.memory_bytes)
-            rest()
-            if expired * 2 <= file.rows or not changing.coordinator.leads():
+        with context.attempt(view):
+            context.report.bytes_read += file.size
+            expired = counted_before(context.storage, source, cutoff_us, context.policy.memory_bytes)
+            throttle()
+            if expired * 2 <= file.rows or not context.coordinator.leads():
                 return None
-            staging = changing.new_staging()
+            staging = context.new_staging()
             crash_point("lake.expire.before_write")
-            kept = changing.written(staging, source, rest, cutoff_us, expired) if expired < file.rows else None
-        number = changing.decided(staging, table, (file,), kept, data_change=True, note="retention")
+            replacement = (
+                context.written(staging, source, throttle, cutoff_us, expired) if expired < file.rows else None
+            )
+        number = context.decided(staging, table, (file,), replacement, data_change=True, note="retention")
         if number is None:
             return None
-        changing.report.rows_expired += expired
+        context.report.rows_expired += expired
         return f"{table}: {expired:,} rows of a file of {file.rows:,} were too old, transaction {number}"

@@ -1,16 +1,18 @@
-"""Maintenance, step by step: compact small files, take out what is too old, delete what nothing needs any more.
+"""Run maintenance one step at a time: compact small files, delete expired rows, and vacuum unused files.
 
-Only who holds the leader lease works; it is taken when it is free and there is something to do. A merge or removal:
+Only the holder of the leader lease does maintenance. The lease is acquired when it is free and there is work to do. A
+compaction or deletion has these steps:
 
-1. the files are chosen among the published ones;
-2. their rows are written to one new file, synced, under a staging id of its own;
-3. a decision takes the old files out and the new one in. It is refused when one of the old ones is gone: then the id is
-   given up, the new file deleted, and the next step looks anew;
-4. it is applied and published like any other.
+1. Choose among the published files.
+2. Write their rows to one new file under a new staging id, and sync it.
+3. Commit the replacement. If an old file is gone, the commit is rejected, the id is aborted and the new file is
+deleted. The next step then chooses again.
+4. Apply and publish the commit like any other.
 
-**Delivery**: `kill -9` before 3 leaves an orphan, after it whoever applies next goes on; nothing else is changed. Two
-who believe that they hold the lease hinder each other, and no row is there twice. **Bounds**: one small step at a time:
-a merge of `Policy.file_bytes`, a removal, some deletions.
+Guarantees: `kill -9` before step 3 leaves only an orphan. After step 3, the next leader finishes the work. Two
+processes that both believe that they hold the lease slow each other down, but never duplicate a row.
+
+Limits: a step is one merge of up to `MaintenancePolicy.file_bytes`, one removal, or a batch of file deletions.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ def _at_once() -> None:
 
 
 class Maintenance:
-    """The maintenance of one lake by one process; for one thread."""
+    """Schedules one process's maintenance of one lake. It is not thread-safe."""
 
     def __init__(self, storage: Storage, coordinator: Coordinator, clock: Clock, policy: Policy) -> None:
         self.report = Report()
@@ -49,67 +51,71 @@ class Maintenance:
         self._upgraded: set[str] = set()
 
     def step(self, rest: Callable[[], None] = _at_once) -> str | None:
-        """Do the next small thing; what it was, None when there is nothing to do or another process does it.
+        """Do one small piece of work and describe it. Return None if there is none, or another process is the leader.
 
-        `rest` is called within longer ones, and may end them with an exception. RetryError: not now. RejectError: a
-        table's files cannot be read; it is put aside, other steps go on.
+        `rest` is called during longer steps to throttle them, and may raise an exception to cancel the step.
+
+        Raises:
+            RetryError: The step failed temporarily.
+            RejectError: A table's files cannot be read. That table is skipped for a while, and other steps continue.
         """
         self.report.elected = self._coordinator.may_lead()
         if not self.report.elected:
             return None
         self._changing.tables.look(rest)
         self.report.tables = self._changing.tables.sizes()
-        done = self._deleting.step() or self._expiry.step(rest) or self._merge(rest)
-        return done or self._upgrade_table() or self._deleting.tick()
+        description = self._deleting.step() or self._expiry.step(rest) or self._merge(rest)
+        return description or self._upgrade_table() or self._deleting.tick()
 
     def _upgrade_table(self) -> str | None:
         """Give a table of an earlier release its list of columns for `data_skipping`.
 
         Any transaction on the table does that. An empty one reaches the tables that nobody writes to any more."""
-        changing = self._changing
-        for view in changing.tables.views():
-            if not view.has_skipping_columns and view.name not in self._upgraded and changing.coordinator.leads():
+        context = self._changing
+        for view in context.tables.views():
+            if not view.has_skipping_columns and view.name not in self._upgraded and context.coordinator.leads():
                 self._upgraded.add(view.name)
-                changing.decided(changing.new_staging(), view.name, (), None, data_change=False, note="statistics")
+                context.decided(context.new_staging(), view.name, (), None, data_change=False, note="statistics")
                 return f"{view.name}: listed the columns by which Delta readers may skip files"
         return None
 
-    def _merge(self, rest: Callable[[], None]) -> str | None:
-        """Merge the small files of the table that has the most of them."""
-        changing = self._changing
+    def _merge(self, throttle: Callable[[], None]) -> str | None:
+        """Merge the small files of the table that has the most files to merge."""
+        context = self._changing
         view, files = self._most_to_merge()
-        if view is None or not changing.coordinator.leads():
+        if view is None or not context.coordinator.leads():
             return None
         source = Source(view.name, view.columns, view.evolved, files)
-        with changing.attempt(view):
+        with context.attempt(view):
             crash_point("lake.compact.before_write")
-            staging = changing.new_staging()
+            staging = context.new_staging()
             try:
-                file = changing.written(staging, source, rest)
+                file = context.written(staging, source, throttle)
             except QueryTooLargeError:
-                fewer = changing.take_fewer(view, source.rows)
-                if fewer is None:
+                row_limit = context.take_fewer(view, source.rows)
+                if row_limit is None:
                     raise
                 return (
-                    f"{view.name}: to merge {source.rows:,} rows takes more than the {changing.policy.memory_bytes:,} "
-                    f"bytes of memory that there are for it; the next merge has at most {fewer:,}"
+                    f"{view.name}: to merge {source.rows:,} rows takes more than the {context.policy.memory_bytes:,} "
+                    f"bytes of memory available; the next merge has at most {row_limit:,}"
                 )
             crash_point("lake.compact.after_write")
-        number = changing.decided(staging, view.name, files, file, data_change=False, note="compaction")
+        number = context.decided(staging, view.name, files, file, data_change=False, note="compaction")
         if number is None:
-            return f"{view.name}: {len(files)} files merged for nothing, since another transaction took some of them"
-        report, size = self.report, sum(each.size for each in files)
+            return f"{view.name}: {len(files)} merged files discarded, because another transaction removed some of them"
+        report = self.report
+        size = sum(merged_file.size for merged_file in files)
         report.merges += 1
         report.files_merged += len(files)
-        report.last_merge_us = changing.clock.time_us()
+        report.last_merge_us = context.clock.time_us()
         return f"{view.name}: {len(files)} files of {size:,} bytes merged into {file.size:,}, transaction {number}"
 
     def _most_to_merge(self) -> tuple[TableView | None, tuple[FileFacts, ...]]:
-        changing = self._changing
+        context = self._changing
         best: tuple[TableView | None, tuple[FileFacts, ...]] = None, ()
-        for view in changing.tables.views():
-            if not changing.is_aside(view):
-                files = to_merge(view.files, Limits(changing.policy.file_bytes, changing.rows_max(view)))
+        for view in context.tables.views():
+            if not context.is_aside(view):
+                files = to_merge(view.files, Limits(context.policy.file_bytes, context.rows_max(view)))
                 if len(files) > len(best[1]):
                     best = view, files
         return best

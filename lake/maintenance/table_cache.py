@@ -1,7 +1,9 @@
-"""The tables as maintenance sees them: the published files of each, looked at again when enough has changed.
+"""Cache each table's published files for maintenance, and reload them when enough has changed.
 
-What is seen may be gone by the time it is acted on; a decision then is refused. **Bounds**: one entry a file in
-memory; a table is looked at again after `LOOK_COMMITS` commits or `LOOK_INTERVAL_S`.
+A cached file may be gone by the time it is used. The commit is then rejected.
+
+Limits: memory holds one entry per file. A changed table is reloaded after `RELOAD_COMMITS` commits or
+`RELOAD_INTERVAL_S`.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from edgewater.system.clock import Clock
 from lake.maintenance.compaction_plan import FileFacts
 from lake.maintenance.report import TableSize
 from lake.maintenance.retention_policy import RECEIVED_AT, has_marks, time_column
-from lake.stores import paths as layout
+from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.delta import files_at, has_skipping_columns
 from lake.transaction_log.coordinator import Coordinator
@@ -35,7 +37,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True)
 class TableView:
-    """A table with its files as of one published version, without those that a later decision removes."""
+    """A table's files as of one published version, without those that later commits have removed."""
 
     name: str
     columns: tuple[Column, ...]
@@ -47,7 +49,7 @@ class TableView:
 
 
 class TableViews:
-    """What is known of a lake's tables."""
+    """The cached file lists of all tables in a lake."""
 
     def __init__(self, storage: Storage, coordinator: Coordinator, clock: Clock) -> None:
         self._storage = storage
@@ -55,40 +57,46 @@ class TableViews:
         self._clock = clock
         self._views: dict[str, TableView] = {}
 
-    def look(self, rest: Callable[[], None]) -> None:
-        """Look at the tables that have changed enough, with a `rest` after each. RejectError, RetryError: not now."""
+    def look(self, throttle: Callable[[], None]) -> None:
+        """Reload the tables that have changed enough, calling `throttle` after each. May raise RejectError or
+        RetryError.
+        """
         now_s = self._clock.monotonic_s()
         for name, version in self._coordinator.view(_versions).items():
-            known = self._views.get(name)
-            if known is None or _is_old(known, version, now_s):
+            cached = self._views.get(name)
+            if cached is None or _is_old(cached, version, now_s):
                 self._views[name] = self._looked_at(name, version, now_s)
-                rest()
+                throttle()
 
     def forget(self, name: str) -> None:
-        """`name` is about to change: look at it again."""
+        """Drop the table `name` from the cache, because it is about to change."""
         self._views.pop(name, None)
 
     def views(self) -> list[TableView]:
-        """All tables, by name."""
+        """Return all cached tables, sorted by name."""
         return [self._views[name] for name in sorted(self._views)]
 
     def view(self, name: str) -> TableView | None:
-        """The table called `name`, if it was looked at."""
+        """Return the table `name`, or None if it is not cached."""
         return self._views.get(name)
 
     def sizes(self) -> dict[str, TableSize]:
-        """By table."""
+        """Return the size of each cached table by name."""
         return {view.name: TableSize(len(view.files), sum(file.size for file in view.files)) for view in self.views()}
 
     def _looked_at(self, name: str, version: int, now_s: float) -> TableView:
-        listed = files_at(self._storage, layout.table_folder(name), version)
-        paths = listed["path"].to_pylist()
+        listed = files_at(self._storage, paths.table_folder(name), version)
+        file_paths = listed["path"].to_pylist()
 
-        def seen(log_state: LogState) -> tuple[tuple[Column, ...], bool, set[str]]:
+        def read_state(log_state: LogState) -> tuple[tuple[Column, ...], bool, set[str]]:
             table = log_state.tables[name]
-            return table.schema, table.schema_number > table.created, {path for path in paths if path in table.files}
+            return (
+                table.schema,
+                table.schema_number > table.created,
+                {path for path in file_paths if path in table.files},
+            )
 
-        columns, evolved, live = self._coordinator.view(seen)
+        columns, evolved, live = self._coordinator.view(read_state)
         files = _facts(listed, columns, live)
         return TableView(name, columns, evolved, version, now_s, files, has_skipping_columns(listed))
 
@@ -107,9 +115,10 @@ def _facts(listed: pa.Table, columns: tuple[Column, ...], live: set[str]) -> tup
         return listed[name].to_pylist() if name in listed.column_names else [None] * listed.num_rows
 
     time = time_column(columns)
-    lows, highs, nulls = (column(f"{what}.{time}") for what in ("min", "max", "null_count"))
+    lows, highs, nulls = (column(f"{statistic}.{time}") for statistic in ("min", "max", "null_count"))
     if has_marks(columns):
-        # The highest `ts` does not say how old marked rows are, so a file that has some never goes unread.
+        # The maximum `ts` says nothing about the age of rows with an unset clock, so a file that has any is never
+        # removed unread.
         unmarked = column(f"null_count.{UNSET_CLOCK}")
         for index, (rows, received) in enumerate(zip(column("num_records"), column(f"min.{RECEIVED_AT}"), strict=True)):
             if unmarked[index] != rows:

@@ -1,9 +1,7 @@
-"""How fast maintenance goes: it works for a share of the time, and rests after each piece of work.
+"""Throttle maintenance to a share of the time and a number of bytes per second, by sleeping after each piece of work.
 
-A second budget are bytes a second, read and written: they are known after a piece of work, and rested for then.
-
-**Bounds**: one rest is at most `REST_S_MAX`; what a longer one would have been is owed and rested after the next
-pieces. Bytes come in pieces of one merge, at most twice `Policy.file_bytes`.
+Limits: one sleep lasts at most `SLEEP_S_MAX`, and the remainder is carried over to later sleeps. Bytes are accounted
+for after each merge, so a burst can be twice `MaintenancePolicy.file_bytes`.
 """
 
 from __future__ import annotations
@@ -18,9 +16,10 @@ REST_S_MAX = 10.0
 
 
 class Pace:
-    """`wait` waits for so many seconds, or ends with an exception when nobody wants the work any more.
+    """Computes how long maintenance must sleep, and sleeps by calling `wait`, which may raise to cancel the work.
 
-    `share` is of the time, above 0 and at most 1; `bytes_per_s` 0: any."""
+    `share` is the fraction of time spent working, above 0 and at most 1. A `bytes_per_s` of 0 means no limit.
+    """
 
     def __init__(self, share: float, clock: Clock, wait: Callable[[float], None], bytes_per_s: float = 0.0) -> None:
         assert 0 < share <= 1, share
@@ -33,19 +32,19 @@ class Pace:
         self._began_s = clock.monotonic_s()
 
     def begin(self) -> None:
-        """Work begins."""
+        """Mark the start of a piece of work."""
         self._began_s = self._clock.monotonic_s()
 
     def moved(self, total: int) -> None:
-        """So many bytes were read and written until now, since the process began: rested for with the next rests."""
+        """Record the `total` bytes read and written since the process started. The next sleeps make up for them."""
         if self._bytes_per_s:
             self._owed_s += (total - self._moved) / self._bytes_per_s
         self._moved = total
 
     def rest(self) -> None:
-        """Rest for what was done since `begin`, or since the last rest."""
+        """Sleep in proportion to the work done since `start_work()` or the previous sleep."""
         self._owed_s += (self._clock.monotonic_s() - self._began_s) * (1 / self._share - 1)
-        rest_s = min(self._owed_s, REST_S_MAX)
-        self._wait(rest_s)
-        self._owed_s -= rest_s
+        sleep_s = min(self._owed_s, REST_S_MAX)
+        self._wait(sleep_s)
+        self._owed_s -= sleep_s
         self.begin()

@@ -1,5 +1,5 @@
-"""SQL over a snapshot, and how people see its results.
+"""Run SQL on a snapshot, and format the results.
 
-`engine` runs DuckDB over `dataset`, within a `deadline`, and says what went wrong (`errors`); `result` is what comes
-back, as Arrow or as text (`shapes`, `chart`, `charting`).
+`engine` runs DuckDB over `relations` within a `deadline`, and `errors` explains failures. `result` holds the rows,
+which `output_formats` writes as text or files and `result_charts` draws.
 """

@@ -1,13 +1,13 @@
-"""DuckDB with a snapshot's tables as views, kept for the next query over the same: to make it takes longer than most
-queries.
+"""Cache DuckDB instances with a snapshot's views, because setting one up takes longer than most queries.
 
-One query at a time has it, on a connection of its own; its temporary folder goes with the query. It is kept after a
-query that was answered to its end, had no need of temporary files, and could leave nothing behind in DuckDB.
+One query at a time uses an instance, on its own connection and with its own temporary folder. The instance is cached
+afterwards only if the query was read to its end, needed no temporary files, and cannot have left state behind.
 
-What Edgewater itself asks, for its pages and of conditions, has one DuckDB for all questions alike: `own_cursor`.
+Edgewater's internal queries, for the console and for `where` conditions, share instances through
+`open_shared_cursor()`.
 
-**Bounds**: the last `KEPT_MAX` of a process, each with idle threads, some 20 MB and no open file. They are closed
-before a fork, whose child would wait for threads that it has not.
+Limits: a process caches the last `CACHED_DATABASES_MAX` instances. Each has idle threads, about 20 MB of memory and no
+open file. They are closed before a fork, because the child would wait for threads that it does not have.
 """
 
 from __future__ import annotations
@@ -29,12 +29,15 @@ __all__ = ["KEPT_MAX", "Database", "close_kept", "database", "leaves_nothing", "
 KEPT_MAX = 4
 
 _LEAVING = re.compile(r"resource|logs|query|serialized|u&", re.IGNORECASE)
-"""In the names of DuckDB's functions that register something or empty its log, and of those that run text."""
+"""Matches the names of DuckDB functions that register something, clear its log, or execute a string."""
 
 
 @dataclass(slots=True)
 class Database:
-    """A DuckDB while a query has it. `is_new`: its views are to be made. `is_over`: the next query may have it."""
+    """A DuckDB instance that one query is using.
+
+    `is_new` means that its views still have to be created. The query sets `is_reusable` when it has finished cleanly.
+    """
 
     connection: Any
     spill: Path
@@ -51,57 +54,57 @@ class _Kept:
 
 _kept: list[_Kept] = []
 _own: dict[str, Any] = {}
-"""By what it may do; each ends when neither this nor a question has it."""
+"""The instances for internal queries, by purpose. Each is closed when neither this dict nor a query refers to it."""
 _lock = Lock()
 
 
 def leaves_nothing(sql: str) -> bool:
-    """Whether the SELECT cannot change what a later one is told by DuckDB."""
+    """Return True if the SELECT cannot affect the results of later queries on the same instance."""
     return _LEAVING.search(sql) is None
 
 
 @contextmanager
 def database(key: object, connect: Callable[[], Any]) -> Iterator[Database]:
-    """The DuckDB that an earlier query with an equal `key` has left, or a new one by `connect` (None: always)."""
+    """Lend the cached instance with an equal `key`, or a new one from `connect`. A key of None disables caching."""
     with ExitStack() as folder:
-        held = None if key is None else _taken(key)
-        if held is not None:
+        entry = None if key is None else _taken(key)
+        if entry is not None:
             try:
-                folder.enter_context(spill_folder(held.spill))
-            except OSError:  # the place is gone, or somebody else's
-                held.connection.close()
-                held = None
-        is_new = held is None
-        if held is None:
+                folder.enter_context(spill_folder(entry.spill))
+            except OSError:  # The folder cannot be created, or belongs to someone else.
+                entry.connection.close()
+                entry = None
+        is_new = entry is None
+        if entry is None:
             spill = folder.enter_context(spill_folder())
-            held = _Kept(key, connect(), spill)
-        # What a query sets for its connection, like the seed of random(), goes with that.
-        used = Database(held.connection if is_new else held.connection.cursor(), held.spill, is_new)
+            entry = _Kept(key, connect(), spill)
+        # Per-connection settings, such as the seed of random(), end with the query's own connection.
+        borrowed = Database(entry.connection if is_new else entry.connection.cursor(), entry.spill, is_new)
         try:
-            yield used
+            yield borrowed
         except BaseException:
-            used.is_over = False
+            borrowed.is_over = False
             raise
         finally:
             if not is_new:
-                used.connection.close()
-            if key is not None and used.is_over and is_unused(held.spill):
-                _keep(held)
+                borrowed.connection.close()
+            if key is not None and borrowed.is_over and is_unused(entry.spill):
+                _keep(entry)
             else:
-                held.connection.close()
+                entry.connection.close()
 
 
 def _taken(key: object) -> _Kept | None:
     with _lock:
-        found = next((each for each in reversed(_kept) if each.key == key), None)
-        if found is not None:
-            _kept.remove(found)
-        return found
+        match = next((entry for entry in reversed(_kept) if entry.key == key), None)
+        if match is not None:
+            _kept.remove(match)
+        return match
 
 
-def _keep(held: _Kept) -> None:
+def _keep(entry: _Kept) -> None:
     with _lock:
-        _kept.append(held)
+        _kept.append(entry)
         oldest = _kept.pop(0) if len(_kept) > KEPT_MAX else None
     if oldest is not None:
         oldest.connection.close()
@@ -109,7 +112,9 @@ def _keep(held: _Kept) -> None:
 
 @contextmanager
 def own_cursor(name: str, connect: Callable[[], Any]) -> Iterator[Any]:
-    """A connection to the DuckDB `name` that Edgewater's own questions share, made by `connect` for the first."""
+    """Open a connection to the shared instance `name` for internal queries. `connect` creates the instance on first
+    use.
+    """
     with _lock:
         if name not in _own:
             _own[name] = connect()
@@ -121,7 +126,7 @@ def own_cursor(name: str, connect: Callable[[], Any]) -> Iterator[Any]:
 
 
 def close_kept() -> None:
-    """Close those that no query has."""
+    """Close all instances that no query is using."""
     with _lock:
         _close()
 
@@ -133,7 +138,7 @@ def _close() -> None:
 
 
 def _before_fork() -> None:
-    """Held until the fork is done, so that none is kept meanwhile."""
+    """Close all instances, and hold the lock until after the fork so that none is cached in the meantime."""
     _lock.acquire()
     _close()
 

@@ -1,6 +1,6 @@
-"""The end of a query that takes too long, or that Ctrl-C ends.
+"""Interrupt a query when its time limit passes or the user presses Ctrl-C.
 
-**Delivery**: ends a query at once. **Bounds**: one thread, while a query with a time limit or in the main thread runs.
+Limits: one extra thread runs during each query that has a time limit or runs in the main thread.
 """
 
 from __future__ import annotations
@@ -14,19 +14,22 @@ __all__ = ["Deadline", "Interruptible"]
 
 
 class Interruptible(Protocol):
-    """A connection whose running statement another thread may end."""
+    """A connection whose running statement another thread can interrupt."""
 
     def interrupt(self) -> None: ...
 
 
 class Deadline:
-    """Interrupts a connection again and again once its time is over, or after Ctrl-C: between two statements an
-    interruption is lost, and a KeyboardInterrupt where Python raises it into code that swallows it."""
+    """Interrupts a connection repeatedly after the time limit or Ctrl-C.
+
+    Once is not enough: an interrupt between two statements is lost, and so is a KeyboardInterrupt that Python raises in
+    code that swallows it.
+    """
 
     def __init__(self, connection: Interruptible, timeout_s: float | None) -> None:
         self.passed = False
         self.stopped = False
-        """Whether it was Ctrl-C."""
+        """Whether the user pressed Ctrl-C."""
         self._connection = connection
         self._timeout_s = timeout_s
         self._woken = threading.Event()

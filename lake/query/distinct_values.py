@@ -1,7 +1,7 @@
 """Find the distinct values of a text column, such as the readings' names or their devices, in a table's files.
 
 A Parquet dictionary may lack values that rows have, and may have values that no row has. It is used only where the
-writer has vouched for it (`writer.EXACT_DICTIONARIES`), as in compacted files. Otherwise the column is read.
+writer has vouched for it (`parquet_writer.EXACT_DICTIONARIES`), as in compacted files. Otherwise the column is read.
 
 Limits: the values of `FILES_CACHED` files are cached.
 """

@@ -1,13 +1,16 @@
-"""The only module that speaks to DuckDB: one SELECT over a snapshot's tables, and nothing else.
+"""Run one read-only SELECT on a snapshot's tables. This is the only module that imports DuckDB.
 
-Each query has a DuckDB to itself, in memory, in which every table is a view over exactly the snapshot's files; it may
-have it from an earlier query over the same (see `kept`). Before the first query runs, DuckDB is closed: no file but
-those may be opened, nothing may be loaded or attached, no variable of Python is a table, and no setting changed. So
-reading is all that SQL can do here, whatever it says. `run_own` is for SQL that Edgewater wrote.
+Each query has an in-memory DuckDB instance to itself, in which every table is a view over exactly the snapshot's files.
+The instance may come from an earlier query on the same files (see `connection_cache.py`). It is locked down before the
+first query: no other file can be opened, nothing can be loaded or attached, Python variables are not visible as tables,
+and settings cannot change. So any SQL can only read these tables. `run_internal_query()` is for SQL that Edgewater
+wrote.
 
-Ctrl-C and the time limit end a query at once. **Bounds**: `Limits.memory_bytes` for DuckDB (80 % of the machine's
-memory) with at most `SPILL_MAX` of temporary files beside it, in a folder that goes with the query; one statement;
-`run` holds its result in memory, of at most `Limits.result_bytes`, `answering` one batch.
+Ctrl-C and the time limit stop a query immediately.
+
+Limits: DuckDB gets `QueryLimits.memory_bytes` (by default 80 % of the machine's memory) and `SPILL_MAX` of temporary
+files, which are deleted after the query. `run_query()` holds a result of up to `QueryLimits.result_bytes` in memory,
+and `stream_query()` holds one batch.
 """
 
 from __future__ import annotations
@@ -28,8 +31,7 @@ from lake.query.deadline import Deadline
 from lake.query.macros import MACROS, uses_windows
 from lake.query.relations import Relation, dataset_name, pattern, rows_name, views_of
 from lake.query.result import Result
-from lake.tables.sql_quoting import identifier as _name
-from lake.tables.sql_quoting import literal as _text
+from lake.tables.sql_quoting import identifier, literal
 
 __all__ = [
     "BATCH_ROWS",
@@ -54,8 +56,9 @@ MEMORY_BYTES_MIN = 64_000_000
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What a query may take: seconds (None: any), bytes of memory (None: 80 % of the machine's), threads (None: one a
-    processor)."""
+    """The resources that a query may use. None means no time limit, 80 % of the machine's memory, and one thread per
+    CPU.
+    """
 
     timeout_s: float | None = None
     memory_bytes: int | None = None
@@ -72,18 +75,20 @@ class Limits:
 
     @property
     def result_bytes(self) -> int:
-        """The most that a result in memory may take: the same again, or half of the machine's."""
+        """The maximum size of a result in memory: as much again as `memory_bytes`, or else half of the machine's
+        memory.
+        """
         return self.memory_bytes or os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2
 
 
 _NO_LIMITS = Limits()
 
 Parameters = Sequence[object] | Mapping[str, object]
-"""For each `?` its value, or by name or number for each `$`."""
+"""A value for each `?`, or values by name or number for `$` parameters."""
 
 
 class Answer:
-    """The rows of an answer as they come, a batch at a time: iterate once."""
+    """The result of a query as a stream of record batches. It can be iterated only once."""
 
     def __init__(self, query: _Query, reader: pa.RecordBatchReader) -> None:
         self.schema: pa.Schema = reader.schema
@@ -111,31 +116,36 @@ def answering(
     batch_rows: int = BATCH_ROWS,
     keep: bool = False,
 ) -> Iterator[Answer]:
-    """The answer to `sql`, one SELECT over `relations`, in batches of `batch_rows`, while the context lasts.
+    """Run the SELECT `sql` on `relations`, and provide its result in batches of `batch_rows` while the context is open.
 
-    `keep`: others like it will come, see `kept`. RejectError with DuckDB's reason."""
+    With `keep`, the DuckDB instance is cached for similar queries. Raise RejectError with DuckDB's reason on failure.
+    """
     key = _key(relations, limits, sql) if keep and leaves_nothing(sql) else None
-    with database(key, lambda: duckdb.connect(":memory:")) as used:
-        query = _Query(used.connection, relations, sql, parameters, limits)
-        with Deadline(used.connection, limits.timeout_s) as query.deadline:
+    with database(key, lambda: duckdb.connect(":memory:")) as instance:
+        query = _Query(instance.connection, relations, sql, parameters, limits)
+        with Deadline(instance.connection, limits.timeout_s) as query.deadline:
             try:
                 with query.guarded():
-                    _register(used.connection, relations)
-                    if used.is_new:
-                        _set_up(used.connection, relations, str(used.spill), limits, windows=uses_windows([sql]))
+                    _register(instance.connection, relations)
+                    if instance.is_new:
+                        _set_up(
+                            instance.connection, relations, str(instance.spill), limits, windows=uses_windows([sql])
+                        )
                     reader = query.started(batch_rows)
-                answer = Answer(query, reader)
-                yield answer
-                used.is_over = answer.is_over
+                result = Answer(query, reader)
+                yield result
+                instance.is_over = result.is_over
             finally:
-                # What still runs, since nobody wants the rest, must not be waited for.
-                used.connection.interrupt()
+                # Do not wait for work on rows that the caller no longer wants.
+                instance.connection.interrupt()
 
 
 def _key(relations: Sequence[Relation], limits: Limits, sql: str) -> object:
-    """Queries with equal ones can have the same DuckDB. Rows, and files in an object store, may be others: they are
-    registered for each query."""
-    alike = [
+    """Return a key that is equal for queries that can share a DuckDB instance.
+
+    In-memory rows and files in an object store may differ, because they are registered for each query.
+    """
+    normalized = [
         replace(
             relation,
             files=relation.files if relation.filesystem is None else relation.files and [""],
@@ -144,7 +154,7 @@ def _key(relations: Sequence[Relation], limits: Limits, sql: str) -> object:
         )
         for relation in relations
     ]
-    return alike, limits.memory_bytes, limits.threads, uses_windows([sql])
+    return normalized, limits.memory_bytes, limits.threads, uses_windows([sql])
 
 
 def run(
@@ -155,27 +165,33 @@ def run(
     *,
     keep: bool = False,
 ) -> Result:
-    """The whole answer to `sql`. RejectError with DuckDB's reason; LimitError: it is too large to be held."""
-    with answering(relations, sql, parameters, limits, keep=keep) as answer:
-        return Result(_whole(answer, limits))
+    """Run the SELECT `sql` on `relations`, and return its complete result.
+
+    Raises:
+        RejectError: The query failed. The message has DuckDB's reason.
+        LimitError: The result is too large to hold in memory.
+    """
+    with answering(relations, sql, parameters, limits, keep=keep) as result:
+        return Result(_whole(result, limits))
 
 
 def run_own(relation: Relation, sql: str, parameters: Parameters, limits: Limits) -> Result:
-    """As `run`, for a SELECT over the rows of `relation` as they are stored (see `stored_as`) that Edgewater asks again
-    and again: it is constant, and what people wrote is in `parameters` alone.
+    """Run a SELECT that Edgewater issues repeatedly on the stored rows of `relation` (see `raw_rows_source()`).
 
-    So DuckDB need not be closed to files, and stays from one snapshot to the next. All such questions share it, with
-    the memory that the first one allowed, and without temporary files."""
+    The SQL must be constant, with user input only in `parameters`. DuckDB then needs no restriction on files, so one
+    instance can serve every snapshot. All internal queries share that instance. It has the memory limit of the first
+    query, and no temporary files.
+    """
 
-    def connected() -> duckdb.DuckDBPyConnection:
+    def connect() -> duckdb.DuckDBPyConnection:
         connection = duckdb.connect(":memory:")
         _configure(connection, "", limits)
         return connection
 
     name, rows = next(iter(views_of(relation).items()))
-    with own_cursor("open", connected) as connection:
+    with own_cursor("open", connect) as connection:
         query = _Query(
-            connection, [relation], f"WITH {_name(name)} AS NOT MATERIALIZED ({rows}) {sql}", parameters, limits
+            connection, [relation], f"WITH {identifier(name)} AS NOT MATERIALIZED ({rows}) {sql}", parameters, limits
         )
         with Deadline(connection, limits.timeout_s) as query.deadline:
             with query.guarded():
@@ -186,39 +202,42 @@ def run_own(relation: Relation, sql: str, parameters: Parameters, limits: Limits
 
 @contextmanager
 def asking(relations: Sequence[Relation]) -> Iterator[Callable[[str, Parameters | None], pa.Table]]:
-    """For several SELECTs over `relations`, none of which has files: a function from SQL and parameters to the whole
-    answer, as `run`. All who ask so share one DuckDB, which reaches no file and has each asker's views to itself."""
+    """Provide a function that runs a SELECT with parameters on `relations`, none of which may have files.
 
-    def connected() -> duckdb.DuckDBPyConnection:
+    All sessions share one DuckDB instance that cannot access files. Each session sees only its own views.
+    """
+
+    def connect() -> duckdb.DuckDBPyConnection:
         connection = duckdb.connect(":memory:")
         _set_up(connection, [], "", _NO_LIMITS, windows=True)
         return connection
 
-    with own_cursor("closed", connected) as connection:
+    with own_cursor("closed", connect) as connection:
         _register(connection, relations)
         _create_views(connection, relations, "TEMPORARY VIEW")
 
-        def ask(sql: str, parameters: Parameters | None = None) -> pa.Table:
+        def run_select(sql: str, parameters: Parameters | None = None) -> pa.Table:
             query = _Query(connection, relations, sql, parameters, _NO_LIMITS)
             with Deadline(connection, None) as query.deadline:
                 with query.guarded():
                     reader = query.started()
                 return _whole(Answer(query, reader), _NO_LIMITS)
 
-        yield ask
+        yield run_select
 
 
 def syntax_tree(sql: str) -> str:
-    """DuckDB's syntax tree of the SELECTs in `sql`, as JSON; where there are others, the member `error` is true."""
+    """Return DuckDB's syntax tree of the SELECTs in `sql` as JSON. For other statements, its member `error` is true."""
     with own_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:
         row = connection.execute("SELECT json_serialize_sql(?)", [sql]).fetchone()
     assert row is not None, "a SELECT without FROM has a row"
     return str(row[0])
 
 
-def _whole(answer: Answer, limits: Limits) -> pa.Table:
-    batches, size = [], 0
-    for batch in answer:
+def _whole(result: Answer, limits: Limits) -> pa.Table:
+    batches = []
+    size = 0
+    for batch in result:
         batches.append(batch)
         size += batch.nbytes
         if size > limits.result_bytes:
@@ -226,14 +245,14 @@ def _whole(answer: Answer, limits: Limits) -> pa.Table:
                 "the answer's size in bytes",
                 size,
                 limits.result_bytes,
-                "select fewer columns or rows, aggregate, or have it written as it comes: "
+                "select fewer columns or rows, aggregate, or stream it to a file: "
                 "edgewater lake query --format parquet --output FILE",
             )
-    return pa.Table.from_batches(batches, answer.schema)
+    return pa.Table.from_batches(batches, result.schema)
 
 
 class _Query:
-    """One SELECT on its connection, and what its errors are called."""
+    """One SELECT on its connection. Translates DuckDB's errors into Edgewater's."""
 
     def __init__(
         self,
@@ -253,7 +272,7 @@ class _Query:
         self._limits = limits
 
     def started(self, batch_rows: int = BATCH_ROWS) -> pa.RecordBatchReader:
-        """The answer's reader, when the SQL is one SELECT."""
+        """Start the query and return a reader of its result. Raise RejectError unless the SQL is exactly one SELECT."""
         statements = self._connection.extract_statements(self._sql)
         if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
             raise RejectError(f"a query is one SELECT statement, this is {_described(statements)}: {quoted(self._sql)}")
@@ -262,17 +281,17 @@ class _Query:
 
     @contextmanager
     def guarded(self) -> Iterator[None]:
-        """Around what DuckDB does: its errors become ours."""
+        """Turn DuckDB's errors inside the context into RejectError or KeyboardInterrupt."""
         try:
             yield
         except (duckdb.Error, OSError) as error:
             if self.deadline.stopped:
                 raise KeyboardInterrupt from None
-            # Errors behind the first batch come through Arrow, which makes an OSError of each.
+            # After the first batch, errors pass through Arrow, which turns them into OSError.
             raise self._explained(self._placed(error)) from error
         except RuntimeError as error:
             if "Query interrupted" in str(error):
-                raise KeyboardInterrupt from None  # that is how DuckDB tells a signal
+                raise KeyboardInterrupt from None  # This is how DuckDB reports a signal.
             raise
         if self.deadline.stopped:
             raise KeyboardInterrupt
@@ -280,21 +299,24 @@ class _Query:
             raise self._explained("")
 
     def _placed(self, error: Exception) -> str:
-        """The reason with its place in the SQL: binding for a relation does not tell it, binding for EXPLAIN does."""
+        """Return the error's text with its position in the SQL. DuckDB omits that for a relation, but reports it for
+        EXPLAIN.
+        """
         reason = str(error)
         if "\nLINE " in reason or not isinstance(error, duckdb.BinderException | duckdb.CatalogException):
             return reason
         try:
             self._connection.execute(f"EXPLAIN\n{self._sql}", self._parameters)
-        except duckdb.Error as again:
-            head, found, place = str(again).partition("\nLINE ")
-            number, _, rest = place.partition(":")
-            if found and number.isdecimal() and head.splitlines()[0] == reason.splitlines()[0]:
+        except duckdb.Error as explain_error:
+            head, separator, position = str(explain_error).partition("\nLINE ")
+            number, _, rest = position.partition(":")
+            if separator and number.isdecimal() and head.splitlines()[0] == reason.splitlines()[0]:
                 return f"{reason}\n\nLINE {int(number) - 1}:{rest}"
         return reason
 
     def _explained(self, reason: str) -> RejectError:
-        from lake.query.errors import QueryTooLargeError, explained, is_too_large  # most queries succeed
+        # imported late, since most queries succeed
+        from lake.query.errors import QueryTooLargeError, explained, is_too_large
 
         if self.deadline.passed:
             return RejectError(
@@ -321,17 +343,17 @@ def _described(statements: Sequence[duckdb.Statement]) -> str:
 def select_sql(
     table: str, columns: Sequence[str] | None, conditions: Sequence[tuple[str, str, object]]
 ) -> tuple[str, list[object]]:
-    """SELECT of `columns` (None: all) where all of (column, operator, value) hold, and its parameters."""
-    selected = "*" if columns is None else ", ".join(map(_name, columns))
-    where = " AND ".join(f"{_name(name)} {operator} ?" for name, operator, _ in conditions)
+    """Return a SELECT of `columns` (None for all) that applies every (column, operator, value), and its parameters."""
+    selected = "*" if columns is None else ", ".join(map(identifier, columns))
+    where = " AND ".join(f"{identifier(name)} {operator} ?" for name, operator, _ in conditions)
     return (
-        f"SELECT {selected} FROM {_name(table)}" + (f" WHERE {where}" if where else ""),  # noqa: S608 - names are quoted
+        f"SELECT {selected} FROM {identifier(table)}" + (f" WHERE {where}" if where else ""),  # noqa: S608 - names are quoted
         [value for _, _, value in conditions],
     )
 
 
 def _register(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation]) -> None:
-    """Give DuckDB what it cannot open itself; only this connection has it."""
+    """Register in-memory rows and object store files, which DuckDB cannot open itself, on this connection only."""
     for relation in relations:
         if relation.files and relation.filesystem is not None:
             from lake.query.object_store_dataset import dataset_of
@@ -344,10 +366,10 @@ def _register(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relatio
 
 
 def _configure(connection: duckdb.DuckDBPyConnection, spill: str, limits: Limits) -> None:
-    """What holds for every DuckDB of ours; `spill` is the folder for temporary files, or nothing."""
-    # Globally, where it can be: a connection that comes later has it too.
+    """Apply the settings that every instance has. `spill` is the folder for temporary files, or empty for none."""
+    # Use GLOBAL where possible, so that later connections inherit the setting.
     connection.execute("SET GLOBAL TimeZone = 'UTC'")
-    # Queries of more than 2 s would draw it into the logs of workers, and between the rows of an answer.
+    # Queries that take over 2 s would draw a progress bar into workers' logs and between the rows of a result.
     connection.execute("SET enable_progress_bar = false")
     connection.execute("SET autoinstall_known_extensions = false")
     connection.execute("SET autoload_known_extensions = false")
@@ -357,8 +379,8 @@ def _configure(connection: duckdb.DuckDBPyConnection, spill: str, limits: Limits
         connection.execute(f"SET memory_limit = '{limits.memory_bytes // MIB}MiB'")
     if limits.threads is not None:
         connection.execute(f"SET threads = {limits.threads}")
-    connection.execute(f"SET temp_directory = {_text(spill)}")
-    connection.execute(f"SET max_temp_directory_size = {_text(SPILL_MAX)}")
+    connection.execute(f"SET temp_directory = {literal(spill)}")
+    connection.execute(f"SET max_temp_directory_size = {literal(SPILL_MAX)}")
     # A lake's files never change.
     connection.execute("SET GLOBAL parquet_metadata_cache = true")
 
@@ -371,22 +393,24 @@ def _set_up(
     *,
     windows: bool = False,
 ) -> None:
-    """Views over the relations' files; then nothing but these files can be reached any more. `windows`: whether the
-    query has any, as those of jobs may."""
+    """Create views over the relations' files, and then forbid access to everything else.
+
+    `windows` says whether the query itself uses Edgewater's macros. They are also created if a job's view uses them.
+    """
     _configure(connection, spill, limits)
     files = [file for relation in relations if relation.filesystem is None for file in relation.files or []]
-    # DuckDB asks for the pattern as well as for the file that it finds by it.
+    # DuckDB checks both the glob pattern and the file that it matches.
     allowed = dict.fromkeys([*files, *map(pattern, files)])
-    connection.execute(f"SET allowed_paths = [{', '.join(map(_text, allowed))}]")
-    own = [relation for relation in relations if not relation.job]
-    _create_views(connection, own, "VIEW")
+    connection.execute(f"SET allowed_paths = [{', '.join(map(literal, allowed))}]")
+    builtin = [relation for relation in relations if not relation.job]
+    _create_views(connection, builtin, "VIEW")
     texts = [relation.select or "" for relation in relations if relation.job]
     if windows or uses_windows(texts):
         for macro in MACROS:
             connection.execute(macro)
     connection.execute("SET enable_external_access = false")
     connection.execute("SET lock_configuration = true")
-    # What people wrote can now do no more than the query that reads it.
+    # Users' SQL runs only now, so it has no more rights than the query that reads it.
     _create_saved(connection, [relation for relation in relations if relation.job])
 
 
@@ -397,7 +421,7 @@ def _create_saved(connection: duckdb.DuckDBPyConnection, relations: Sequence[Rel
             statements = connection.extract_statements(query)
             if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
                 raise RejectError(f"table {relation.name} of job {relation.job} is {_described(statements)}, no SELECT")
-            connection.execute(f"CREATE VIEW {_name(relation.name)} AS {query}")
+            connection.execute(f"CREATE VIEW {identifier(relation.name)} AS {query}")
         except duckdb.Error as error:
             raise RejectError(f"table {relation.name} of job {relation.job} cannot be read: {error}") from None
 
@@ -405,4 +429,4 @@ def _create_saved(connection: duckdb.DuckDBPyConnection, relations: Sequence[Rel
 def _create_views(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation], kind: str) -> None:
     for relation in relations:
         for name, select in views_of(relation).items():
-            connection.execute(f"CREATE {kind} {_name(name)} AS {select}")
+            connection.execute(f"CREATE {kind} {identifier(name)} AS {select}")

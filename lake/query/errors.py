@@ -1,9 +1,9 @@
-"""Why a query failed, in words that help: DuckDB's reason, where in the SQL, what was probably meant, what there is.
+"""Turn DuckDB's errors into helpful messages: the reason, the position in the SQL, a suggestion, and the valid names.
 
-DuckDB tells the place of an error by a line of the SQL and carets below it, which are kept. Its proposals are replaced,
-since it knows tables (`pg_class`) and settings that a lake's query cannot have.
+DuckDB marks the position with a line of the SQL and carets, which are kept. Its suggestions are replaced, because it
+knows tables (`pg_class`) and settings that a lake's queries cannot use. Control characters are escaped.
 
-**Bounds**: `NAMES_MAX` names of a list; control characters are escaped.
+Limits: a list shows at most `NAMES_MAX` names.
 """
 
 from __future__ import annotations
@@ -31,19 +31,22 @@ _KIND = re.compile(r"(?:Catalog|Binder|Parser|Conversion|Invalid Input|Out of Ra
 
 
 class QueryTooLargeError(RejectError):
-    """A query needs more memory or temporary files than it may have: ask for less at once, or give it more."""
+    """A query needs more memory or temporary disk space than it is allowed. Query less at once, or raise the limit."""
 
 
 def is_too_large(reason: str) -> bool:
-    """Whether DuckDB's `reason` is that."""
+    """Return True if DuckDB's `reason` says that it ran out of memory or temporary disk space."""
     return reason.lstrip().startswith("Out of Memory Error")
 
 
 def explained(
     reason: str, sql: str, relations: Mapping[str, Sequence[str]], names: Callable[[], Collection[str]] = tuple
 ) -> str:
-    """DuckDB's `reason` why `sql` over `relations` (name -> columns) failed, as one text of a few lines. `names` gives
-    the names of readings, which people take for columns."""
+    """Return a message of a few lines that explains DuckDB's `reason` why `sql` failed.
+
+    `relations` maps table names to their columns. `names` returns the names of the readings, which users often mistake
+    for columns.
+    """
     reason = reason.strip()
     if reason.startswith("Permission Error"):
         text = "a query reads the lake's tables and nothing else: " + reason.removeprefix("Permission Error: ")
@@ -57,61 +60,63 @@ def explained(
 def _too_large(reason: str) -> str:
     first = reason.splitlines()[0].removeprefix("Out of Memory Error: ")
     if "max_temp_directory_size" in reason or "offload" in first:
-        what = "more temporary files on disk than it may have"
+        resource = "more temporary disk space than allowed"
     else:
-        what = "more memory than it may have"
+        resource = "more memory than allowed"
     return (
-        f"the query needs {what}: {first}; read fewer columns, filter by device and time, aggregate before you sort or "
-        "join, or give it more (--memory, memory_bytes=)"
+        f"the query needs {resource}: {first}; read fewer columns, filter by device and time, "
+        "aggregate before you sort or join, or give it more (--memory, memory_bytes=)"
     )
 
 
 def _failed(reason: str, sql: str, relations: Mapping[str, Sequence[str]], names: Callable[[], Collection[str]]) -> str:
-    place = _place(reason)
+    position = _place(reason)
     if match := _TABLE.search(reason):
-        return f"there is no table {match[1]}{_near(match[1], relations)}{place}\ntables: {_list(sorted(relations))}"
+        return f"there is no table {match[1]}{_near(match[1], relations)}{position}\ntables: {_list(sorted(relations))}"
     if match := _QUALIFIED.search(reason):
-        return _no_column(match[2], _columns(sql, relations), place, names)
+        return _no_column(match[2], _columns(sql, relations), position, names)
     if match := _COLUMN.search(reason):
-        return _no_column(match[1], _columns(sql, relations), place, names)
+        return _no_column(match[1], _columns(sql, relations), position, names)
     if match := _GONE.search(reason):
         hint = "take a newer snapshot, or see `edgewater lake doctor`"
         return f"the file {match[1]} is not there any more; {hint}"
     if match := _FUNCTION.search(reason):
-        # What DuckDB proposes is often an extension to install, and nothing is installed here.
-        near = re.search(r"^Did you mean \"(.+?)\"", reason, re.MULTILINE)
-        return f"there is no function {match[1]}" + (f"; did you mean {near[1]}?" if near else "") + place
+        # DuckDB often suggests installing an extension, which is not possible here.
+        suggestion = re.search(r"^Did you mean \"(.+?)\"", reason, re.MULTILINE)
+        return (
+            f"there is no function {match[1]}" + (f"; did you mean {suggestion[1]}?" if suggestion else "") + position
+        )
     return _KIND.sub("", reason, count=1)
 
 
-def _no_column(name: str, columns: Sequence[str], place: str, names: Callable[[], Collection[str]]) -> str:
+def _no_column(name: str, columns: Sequence[str], position: str, names: Callable[[], Collection[str]]) -> str:
     listed = f"\ncolumns: {_list(columns)}" if columns else ""
-    # Text in double quotes is a name in SQL, which is the usual reason for a name that nobody could have meant.
+    # SQL reads double-quoted text as an identifier, which is the usual cause of an implausible column name.
     hint = "; text is written in single quotes" if re.search(r"\W", name) else _near(name, columns)
-    reading = next((each for each in names() if each.lower() == name.lower()), None)
+    reading = next((candidate for candidate in names() if candidate.lower() == name.lower()), None)
     if reading is not None:
         hint = f", but readings of that name: write FROM wide, or WHERE name = {literal(reading)}"
-    return f"there is no column {name}{hint}{place}{listed}"
+    return f"there is no column {name}{hint}{position}{listed}"
 
 
 def _place(reason: str) -> str:
-    """The line of the SQL and the carets below it, if DuckDB tells them."""
+    """Return the line of SQL and the carets below it, if `reason` has them."""
     start = reason.find("\nLINE ")
     return "\n" + reason[start:].rstrip() if start >= 0 else ""
 
 
-def _near(name: str, known: Iterable[str]) -> str:
-    by_lower = {each.lower(): each for each in known}
-    near = difflib.get_close_matches(name.lower(), by_lower, n=1)
-    return f"; did you mean {by_lower[near[0]]}?" if near else ""
+def _near(name: str, candidates: Iterable[str]) -> str:
+    by_lower = {candidate.lower(): candidate for candidate in candidates}
+    matches = difflib.get_close_matches(name.lower(), by_lower, n=1)
+    return f"; did you mean {by_lower[matches[0]]}?" if matches else ""
 
 
 def _columns(sql: str, relations: Mapping[str, Sequence[str]]) -> list[str]:
-    """The columns of the relations that the SQL names."""
+    """Return the columns of the relations that the SQL mentions."""
     words = {word.lower() for word in re.findall(r"\w+", sql)}
     return list(dict.fromkeys(column for name in relations if name in words for column in relations[name]))
 
 
 def _list(names: Sequence[str]) -> str:
-    shown = ", ".join(names[:NAMES_MAX])
-    return shown if len(names) <= NAMES_MAX else f"{shown} and {len(names) - NAMES_MAX} more"
+    text = ", ".join(names[:NAMES_MAX])
+    return text if len(names) <= NAMES_MAX else f"{text} and {len(names) - NAMES_MAX} more"

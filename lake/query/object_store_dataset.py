@@ -1,10 +1,9 @@
-"""A table's files in an object store for DuckDB, which by itself opens local files only: as a pyarrow dataset.
+"""Present a table's files in an object store as a pyarrow dataset, because DuckDB itself opens only local files.
 
-DuckDB hands its filter and its columns down, so that row groups and columns nobody asked for are not fetched; what a
-column of a file needs is fetched in few, large ranges.
+DuckDB pushes its filter and projection down, so unneeded row groups and columns are not fetched. The rest is fetched in
+a few large ranges. A file is not accessed until it is scanned.
 
-**Delivery**: reads only; a file is looked at when its turn comes, not before. **Bounds**: what is read ahead is
-pyarrow's, beside DuckDB's memory limit: row groups of the four files that are read at a time.
+Limits: pyarrow reads ahead the row groups of four files at a time, outside DuckDB's memory limit.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ __all__ = ["dataset_of"]
 def dataset_of(
     locations: Iterable[str], columns: Iterable[Column], filesystem: pyarrow.fs.FileSystem
 ) -> pyarrow.dataset.Dataset:
-    """The rows of the files at `locations` (URLs) with `columns`; one that a file has not is null in its rows."""
+    """Return a dataset over the files at the URLs `locations`. A column that a file lacks is null in its rows."""
     return pyarrow.dataset.FileSystemDataset.from_paths(
         [location.partition("://")[2] for location in locations],
         schema=arrow_schema(columns),

@@ -1,7 +1,10 @@
-"""Arrow batches to CSV, JSON lines, Parquet and cells of text, a batch at a time.
+"""Convert Arrow batches to CSV, JSON lines, Parquet or terminal cells, one batch at a time.
 
-**Delivery**: what is written before an error is whole rows. **Bounds**: memory is that of one batch, of at most
-`ROWS_A_CHUNK` rows; a value that has no form in Python (a timestamp outside the years 1 to 9999) is text.
+A value that Python cannot represent, such as a timestamp outside the years 1 to 9999, is written as text.
+
+Guarantees: the output before an error consists of complete rows.
+
+Limits: memory holds one batch, and text is converted in chunks of at most `ROWS_PER_CHUNK` rows.
 """
 
 from __future__ import annotations
@@ -23,29 +26,30 @@ from edgewater.text.tables import escaped
 __all__ = ["FORMULA_CHARACTERS", "ROWS_A_CHUNK", "cells", "is_number", "write_csv", "write_json", "write_parquet"]
 
 ROWS_A_CHUNK = 10_000
-FORMULA_CHARACTERS = "=+-@\t\r\n＝＋－＠"  # noqa: RUF001 - the wide signs of East Asia are taken for the others
+FORMULA_CHARACTERS = "=+-@\t\r\n＝＋－＠"  # noqa: RUF001 - spreadsheets also accept the full-width signs
 """OWASP's list: https://owasp.org/www-community/attacks/CSV_Injection"""
 _PLAIN_NUMBER = r"^[+-][0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?$"
-"""Text too: as a formula it is itself."""
+"""A signed number in a text column needs no escaping, because as a formula it evaluates to itself."""
 _DIGITS = 10
-_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the zone is written behind it
+_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the zone is appended as text
 _FEW_ROWS = 1000
-"""Python writes the times of so many sooner than pyarrow.compute, which `cast` needs, is loaded."""
+"""Up to this many rows, formatting timestamps in Python is faster than importing pyarrow.compute for `cast`."""
 
 
 def is_number(type: pa.DataType) -> bool:
-    """Whether values of `type` are integers, floats or decimals."""
+    """Return True for integer, floating-point and decimal types."""
     return bool(pa.types.is_integer(type) or pa.types.is_floating(type) or pa.types.is_decimal(type))
 
 
 def write_csv(
     schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: TextIO, *, spreadsheet: bool = False
 ) -> None:
-    """CSV with a header line; text in quotes, nulls empty, timestamps in ISO 8601 UTC, bytes in hexadecimal.
+    """Write CSV with a header line. Text is quoted, nulls are empty, timestamps are ISO 8601 in UTC, and bytes are hex.
 
-    Values are as they are. With `spreadsheet`, text that begins with one of `FORMULA_CHARACTERS`, which a spreadsheet
-    program would run as a formula, gets a `'` before it; numbers, also those in text, stay numbers."""
-    import pyarrow.csv as pa_csv  # most answers become a table for people
+    With `spreadsheet`, text that starts with one of `FORMULA_CHARACTERS` is prefixed with `'`, so that a spreadsheet
+    does not run it as a formula. Numbers are never prefixed, even in text columns. Otherwise values are not altered.
+    """
+    import pyarrow.csv as pa_csv  # imported late, since most results are printed as a table
 
     header = True
     for batch in _chunks(schema, batches, at_least_one=True):
@@ -59,7 +63,7 @@ def write_csv(
 
 
 def write_json(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: TextIO) -> None:
-    """One JSON object a line. NaN and infinities are the strings "NaN", "Infinity", "-Infinity"; bytes hexadecimal."""
+    """Write one JSON object per line. Bytes are hex, and non-finite floats are "NaN", "Infinity" and "-Infinity"."""
     for chunk in _chunks(schema, batches):
         output.writelines(
             json.dumps(dict(zip(schema.names, row, strict=True)), default=str, allow_nan=False) + "\n"
@@ -68,7 +72,10 @@ def write_json(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: Tex
 
 
 def write_parquet(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: BinaryIO) -> None:
-    """A Parquet file, compressed with zstd; `output` need not be seekable. RejectError: a type it has no form for."""
+    """Write a zstd-compressed Parquet file to `output`, which need not be seekable.
+
+    Raise RejectError for a column type that Parquet cannot store.
+    """
     import pyarrow.parquet as pq  # as above
 
     try:
@@ -76,11 +83,11 @@ def write_parquet(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: 
             for batch in batches:
                 writer.write_batch(batch)
     except pa.ArrowNotImplementedError as error:
-        raise RejectError(f"Parquet has no form for a column of the answer ({error}); cast it to VARCHAR") from error
+        raise RejectError(f"Parquet cannot store a column of the result ({error}); cast it to VARCHAR") from error
 
 
 class _Counted(io.RawIOBase):
-    """A pipe that knows how much was written to it, which Parquet's footer needs."""
+    """Wraps a pipe and counts the bytes written, because the Parquet writer needs `tell()` for the footer."""
 
     def __init__(self, output: BinaryIO) -> None:
         self._output = output
@@ -102,50 +109,50 @@ class _Counted(io.RawIOBase):
 
 
 def cells(table: pa.Table) -> Iterator[list[str]]:
-    """The rows of `table` as text for a terminal."""
+    """Yield each row of `table` as strings for a terminal."""
     for index, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
-            texts = [None if each is None else interval_text(*each) for each in table[index].to_pylist()]
+            texts = [None if interval is None else interval_text(*interval) for interval in table[index].to_pylist()]
             table = table.set_column(index, field.name, pa.array(texts, pa.string()))
     for row in _rows(table):
         yield [_cell(value) for value in row]
 
 
 def interval_text(months: int, days: int, nanoseconds: int) -> str:
-    """An interval in its two largest units: `11 d 16 h`, `7 min 46 s`, `0.25 s`."""
+    """Format an interval in its two largest units: `11 d 16 h`, `7 min 46 s`, `0.25 s`."""
     seconds = days * 86_400 + nanoseconds / 1e9
     if months * seconds < 0:
         return f"{interval_text(months, 0, 0)} {interval_text(0, days, nanoseconds)}"
     sign, months, seconds = "-" if months < 0 or seconds < 0 else "", abs(months), abs(seconds)
     if not months and seconds < 60:
         return f"{sign}{seconds:.3g} s"
-    whole = round(seconds)
+    rounded_s = round(seconds)
     counts = {
         "y": months // 12,
         "mon": months % 12,
-        "d": whole // 86_400,
-        "h": whole // 3600 % 24,
-        "min": whole // 60 % 60,
-        "s": whole % 60,
+        "d": rounded_s // 86_400,
+        "h": rounded_s // 3600 % 24,
+        "min": rounded_s // 60 % 60,
+        "s": rounded_s % 60,
     }
     units = list(counts)
     first = next((unit for unit in units if counts[unit]), "s")
-    shown = units[units.index(first) :][:2]
-    return sign + " ".join(f"{counts[unit]} {unit}" for unit in shown if counts[unit])
+    largest_units = units[units.index(first) :][:2]
+    return sign + " ".join(f"{counts[unit]} {unit}" for unit in largest_units if counts[unit])
 
 
 def _chunks(schema: pa.Schema, batches: Iterable[pa.RecordBatch], at_least_one: bool = False) -> Iterator[pa.Table]:
-    some = False
+    has_rows = False
     for batch in batches:
         for start in range(0, batch.num_rows, ROWS_A_CHUNK):
-            some = True
+            has_rows = True
             yield pa.Table.from_batches([batch.slice(start, ROWS_A_CHUNK)], schema)
-    if at_least_one and not some:
+    if at_least_one and not has_rows:
         yield schema.empty_table()
 
 
 def _rows(table: pa.Table) -> Iterator[tuple[Any, ...]]:
-    """Rows of JSON values."""
+    """Yield each row as a tuple of JSON-compatible values."""
     for batch in _texts(table, for_csv=False).to_batches(max_chunksize=ROWS_A_CHUNK):
         columns = [
             [_json_value(value) for value in _values(column, name)]
@@ -159,13 +166,13 @@ def _values(column: Any, name: str) -> list[Any]:
         return list(column.to_pylist())
     except (ValueError, OverflowError) as error:
         raise RejectError(
-            f"column {quoted(name)} holds, inside other values, times that have no form ({error}); "
+            f"column {quoted(name)} has nested times that cannot be represented ({error}); "
             "cast them to VARCHAR in the query"
         ) from error
 
 
 def _texts(table: pa.Table, *, for_csv: bool) -> pa.Table:
-    """`table` with columns as text whose values Python's types cannot all hold, or CSV has no form for."""
+    """Convert to text the columns whose values Python's types or, with `for_csv`, CSV cannot always represent."""
     columns = []
     for field, column in zip(table.schema, table.columns, strict=True):
         if pa.types.is_dictionary(field.type):
@@ -185,19 +192,20 @@ def _texts(table: pa.Table, *, for_csv: bool) -> pa.Table:
 
 
 def _times(column: pa.ChunkedArray) -> pa.ChunkedArray:
-    """Timestamps as text."""
     kind = column.type
     zone = "Z" if kind.tz else ""
     if len(column) <= _FEW_ROWS and kind.unit == "us":
         numbers = [number for chunk in column.chunks for number in chunk.view(pa.int64()).to_pylist()]
         with suppress(OverflowError):  # not in the years 1 to 9999
             texts = [
-                None if each is None else (_EPOCH + timedelta(microseconds=each)).isoformat(" ", "microseconds") + zone
-                for each in numbers
+                None
+                if time_us is None
+                else (_EPOCH + timedelta(microseconds=time_us)).isoformat(" ", "microseconds") + zone
+                for time_us in numbers
             ]
             return pa.chunked_array([texts], pa.string())
-    plain = column.cast(pa.timestamp(kind.unit)) if kind.tz else column
-    return pc.binary_join_element_wise(plain.cast(pa.string()), zone, "")
+    naive = column.cast(pa.timestamp(kind.unit)) if kind.tz else column
+    return pc.binary_join_element_wise(naive.cast(pa.string()), zone, "")
 
 
 def _has_no_csv(type: pa.DataType) -> bool:
@@ -209,7 +217,7 @@ def _json_text(value: Any) -> str:
 
 
 def _harmless(table: pa.Table) -> pa.Table:
-    """`table` with a `'` before text, names of columns too, that a spreadsheet program would take for a formula."""
+    """Prefix `'` to every string and column name that a spreadsheet would interpret as a formula."""
     columns = []
     for column in table.columns:
         if pa.types.is_string(column.type) or pa.types.is_large_string(column.type):

@@ -1,10 +1,10 @@
-"""What a question finds in each file of a table, kept for the next time: a lake's files never change.
+"""Cache a query's result for each data file, which is safe because a lake's files never change.
 
-For questions whose answer can be merged from answers over parts of the rows: counts, sums, ends. Asked again, they read
-the files that came since, whatever removals and maintenance have made of the others.
+This suits queries whose partial results can be merged, such as counts, sums, minima and maxima. A repeated query reads
+only the files that are new, however deletions and compaction have changed the table.
 
-**Bounds**: KEPT_BYTES for all questions of a process, the last ones; one that takes half of it is not kept. Files in an
-object store are read each time.
+Limits: a process caches the most recent queries, up to `CACHE_BYTES_MAX` in total. A result that needs half of that is
+not cached. Files in an object store are read every time.
 """
 
 from __future__ import annotations
@@ -25,57 +25,62 @@ __all__ = ["KEPT_BYTES", "by_file"]
 
 KEPT_BYTES = 64_000_000
 _FILE_BYTES = 2000
-"""What a file takes beside the rows found in it."""
+"""The memory that a cache entry needs for each file, besides its rows."""
 _FILE = "edgewater file"
 
 _kept: OrderedDict[tuple[object, ...], tuple[int, Mapping[str, pa.Table]]] = OrderedDict()
-"""Table, SQL and parameters -> the size, and by the location of each file what was found in it."""
+"""Maps (table, SQL, parameters) to the entry's size and its results by file location."""
 _lock = Lock()
 
 
 def by_file(
     relation: Relation, live: Collection[str], columns: str, where: str, parameters: Sequence[object], limits: Limits
 ) -> pa.Table:
-    """`SELECT columns WHERE where GROUP BY ALL` over the stored rows of each file of `relation`, one after the other.
+    """Run `SELECT columns WHERE where GROUP BY ALL` on each file of `relation`, and concatenate the results.
 
-    `live` are the files that the table has, `columns` and `where` constant SQL."""
+    `live` are all current files of the table; cached results of other files are dropped. `columns` and `where` must be
+    constant SQL.
+    """
     sql = f"{columns} FROM {stored_as(relation)} WHERE {where} GROUP BY ALL"
     files = relation.files
     if relation.filesystem is not None or not files:
         return run_own(relation, f"SELECT {sql}", parameters, limits).arrow()
-    held = []
+    uncommitted_results = []
     if relation.rows is not None:
-        held = [run_own(replace(relation, files=None), f"SELECT {sql}", parameters, limits).arrow()]
+        uncommitted_results = [run_own(replace(relation, files=None), f"SELECT {sql}", parameters, limits).arrow()]
         relation = replace(relation, rows=None)
-    question = (relation.name, columns, where, *parameters)
+    cache_key = (relation.name, columns, where, *parameters)
     with _lock:
-        known = _kept[question][1] if question in _kept else {}
-        if known:
-            _kept.move_to_end(question)
-    new = [file for file in files if file not in known]
-    if new:
+        cached = _kept[cache_key][1] if cache_key in _kept else {}
+        if cached:
+            _kept.move_to_end(cache_key)
+    uncached_files = [file for file in files if file not in cached]
+    if uncached_files:
         sql = f'SELECT "{_FILE}", {sql} ORDER BY "{_FILE}"'
-        found = run_own(replace(relation, files=new, file_column=_FILE), sql, parameters, limits).arrow()
-        known = {file: rows for file, rows in known.items() if file in live} | _parts(found.combine_chunks(), new)
-        _keep(question, known)
-    return pa.concat_tables([*held, *(known[file] for file in files)])
+        result = run_own(replace(relation, files=uncached_files, file_column=_FILE), sql, parameters, limits).arrow()
+        cached = {file: rows for file, rows in cached.items() if file in live} | _parts(
+            result.combine_chunks(), uncached_files
+        )
+        _keep(cache_key, cached)
+    return pa.concat_tables([*uncommitted_results, *(cached[file] for file in files)])
 
 
-def _parts(found: pa.Table, files: Iterable[str]) -> dict[str, pa.Table]:
-    """The rows of each file, which come together; of one without any an empty table."""
-    rows, start = found.drop_columns([_FILE]), 0
+def _parts(result: pa.Table, files: Iterable[str]) -> dict[str, pa.Table]:
+    """Split a result that is sorted by file into one table per file. A file without rows gets an empty table."""
+    rows = result.drop_columns([_FILE])
+    start = 0
     parts = dict.fromkeys(files, rows.slice(0, 0))
-    for file, count in zip(*pc.value_counts(found[_FILE]).flatten(), strict=True):
+    for file, count in zip(*pc.value_counts(result[_FILE]).flatten(), strict=True):
         parts[file.as_py()] = rows.slice(start, count.as_py())
         start += count.as_py()
     return parts
 
 
-def _keep(question: tuple[object, ...], known: Mapping[str, pa.Table]) -> None:
-    size = sum(rows.nbytes + _FILE_BYTES for rows in known.values())
+def _keep(cache_key: tuple[object, ...], results: Mapping[str, pa.Table]) -> None:
+    size = sum(rows.nbytes + _FILE_BYTES for rows in results.values())
     with _lock:
-        _kept.pop(question, None)
+        _kept.pop(cache_key, None)
         if size * 2 < KEPT_BYTES:
-            _kept[question] = size, known
+            _kept[cache_key] = size, results
         while sum(size for size, _ in _kept.values()) > KEPT_BYTES:
             _kept.popitem(last=False)

@@ -1,4 +1,4 @@
-"""Rows as they are stored, on their way from old files into new ones: what people's removals and maintenance share."""
+"""Helpers that read rows exactly as they are stored, for deletions and maintenance that copy them into new files."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["portions", "stored_as"]
 
 
 def stored_as(relation: Relation) -> str:
-    """What to select from to have rows as they are stored, under the table's own name."""
+    """Return a FROM clause item that gives the stored, unmerged rows under the table's own name."""
     raw = f"{relation.name}_partials" if is_mergeable(relation.columns) else relation.name
     return f"{identifier(raw)} AS {identifier(relation.name)}"
 
@@ -22,16 +22,19 @@ def stored_as(relation: Relation) -> str:
 def portions(
     batches: Iterable[pa.RecordBatch], schema: pa.Schema, rows: int, size: int | None = None
 ) -> Iterator[pa.Table]:
-    """The rows of `batches` in order: each portion but the last has `rows` rows or `size` bytes (None: any), and at
-    most a batch more."""
-    held: list[pa.RecordBatch] = []
-    held_rows = held_size = 0
+    """Regroup `batches` into tables, keeping the order of the rows.
+
+    Each table but the last reaches `rows` rows or `size` bytes (None means no byte limit), and exceeds that by at most
+    one batch.
+    """
+    buffer: list[pa.RecordBatch] = []
+    buffered_rows = buffered_bytes = 0
     for batch in batches:
-        held.append(batch)
-        held_rows += batch.num_rows
-        held_size += batch.nbytes
-        if held_rows >= rows or (size is not None and held_size >= size):
-            yield pa.Table.from_batches(held, schema)
-            held, held_rows, held_size = [], 0, 0
-    if held_rows:
-        yield pa.Table.from_batches(held, schema)
+        buffer.append(batch)
+        buffered_rows += batch.num_rows
+        buffered_bytes += batch.nbytes
+        if buffered_rows >= rows or (size is not None and buffered_bytes >= size):
+            yield pa.Table.from_batches(buffer, schema)
+            buffer, buffered_rows, buffered_bytes = [], 0, 0
+    if buffered_rows:
+        yield pa.Table.from_batches(buffer, schema)

@@ -1,4 +1,4 @@
-"""What a query reads: tables, each with its columns and files, and the SQL of the views that DuckDB has of them."""
+"""Describe the tables that a query reads, and build the SQL of DuckDB's views over them."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from lake.tables.aggregate import fold_sql, is_mergeable
-from lake.tables.sql_quoting import identifier as _name
-from lake.tables.sql_quoting import literal as _text
+from lake.tables.sql_quoting import identifier, literal
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
@@ -36,12 +35,18 @@ _PLAIN = str.maketrans({character: f"[{character}]" for character in "*?["})
 
 @dataclass(frozen=True, slots=True)
 class Relation:
-    """A table for a query: its columns, and its files; None for files makes a view that only tells its columns.
+    """A table or view that a query can read.
 
-    Files in an object store are read through `filesystem`. `file_column` names one column more, which tells each row's
-    file. `rows` are there beside the files, or in place of them; a `select` is from the relations before this one.
-    `names` gives the readings' names, for the error of who takes one for a column. `job` is whose the `select` is,
-    where that is not Edgewater's own."""
+    Attributes:
+        files: The locations of its data files. None gives a view that has columns but cannot be read.
+        evolved: Whether some files may lack columns.
+        filesystem: How to read the files, if they are in an object store.
+        file_column: The name of an extra column that holds each row's file.
+        rows: In-memory rows, in addition to the files or instead of them.
+        select: The SQL that defines a view. It may read the relations listed before this one.
+        job: The job that wrote `select`, or empty if Edgewater did.
+        names: Returns the names of the readings, to explain the error when a user mistakes one for a column.
+    """
 
     name: str
     columns: tuple[Column, ...]
@@ -56,38 +61,38 @@ class Relation:
 
 
 def views_of(relation: Relation) -> dict[str, str]:
-    """View name -> SELECT: the table, and its partial rows when it is mergeable."""
+    """Return the SELECT of each view by name: the table itself and, if it is mergeable, its partial rows."""
     if relation.select is not None:
         return {relation.name: relation.select}
     rows = _rows_sql(relation)
     if not is_mergeable(relation.columns):
         return {relation.name: rows}
     partials = f"{relation.name}_partials"
-    # To fold what nobody may read takes DuckDB as long to understand as all other views together.
+    # Skip the merge for an unreadable view: binding it takes DuckDB as long as all other views together.
     is_read = relation.files is not None or relation.rows is not None
-    return {partials: rows, relation.name: fold_sql(relation.columns, _name(partials)) if is_read else rows}
+    return {partials: rows, relation.name: fold_sql(relation.columns, identifier(partials)) if is_read else rows}
 
 
 def _rows_sql(relation: Relation) -> str:
-    columns = ", ".join(_name(column.name) for column in relation.columns)
-    typed = ", ".join(f"NULL::{_TYPES[column.type]} AS {_name(column.name)}" for column in relation.columns)
+    columns = ", ".join(identifier(column.name) for column in relation.columns)
+    typed = ", ".join(f"NULL::{_TYPES[column.type]} AS {identifier(column.name)}" for column in relation.columns)
     if relation.rows is not None:
-        rows = f"SELECT {columns} FROM {_name(rows_name(relation))}"  # noqa: S608 - names are quoted
+        rows = f"SELECT {columns} FROM {identifier(rows_name(relation))}"  # noqa: S608 - names are quoted
         return f"{_rows_sql(replace(relation, rows=None))} UNION ALL {rows}" if relation.files else rows
     if relation.files is None:
         message = f"table {relation.name} has to be named plainly in the query"
-        return f"SELECT {typed} WHERE error({_text(message)})::BOOLEAN"
+        return f"SELECT {typed} WHERE error({literal(message)})::BOOLEAN"
     if not relation.files:
         return f"SELECT {typed} WHERE false"
     if relation.filesystem is not None:
-        return f"SELECT {columns} FROM {_name(dataset_name(relation))}"  # noqa: S608 - names are quoted
-    # A folder like site=a on the way to the lake would become a column without hive_partitioning = false. Without
-    # can_have_nan, DuckDB takes Parquet's bounds, which leave NaN out, for those of all values.
+        return f"SELECT {columns} FROM {identifier(dataset_name(relation))}"  # noqa: S608 - names are quoted
+    # Without hive_partitioning = false, a folder such as site=a in the lake's path would become a column. Without
+    # can_have_nan, DuckDB assumes that Parquet's bounds cover all values, although they omit NaN.
     options = "hive_partitioning = false, can_have_nan = true" + (", union_by_name = true" if relation.evolved else "")
     if relation.file_column is not None:
-        options += f", filename = {_text(relation.file_column)}"
-        columns += f", {_name(relation.file_column)}"
-    files = f"read_parquet([{', '.join(_text(pattern(file)) for file in relation.files)}], {options})"
+        options += f", filename = {literal(relation.file_column)}"
+        columns += f", {identifier(relation.file_column)}"
+    files = f"read_parquet([{', '.join(literal(pattern(file)) for file in relation.files)}], {options})"
     if relation.evolved:
         return f"SELECT {columns} FROM (SELECT {typed} WHERE false UNION ALL BY NAME SELECT * FROM {files})"  # noqa: S608
     rows = f"SELECT {columns} FROM {files}"  # noqa: S608 - names and file names are quoted
@@ -99,15 +104,15 @@ def _rows_sql(relation: Relation) -> str:
 
 
 def dataset_name(relation: Relation) -> str:
-    """What DuckDB calls the files of an object store; no table can have that name."""
+    """Return the name under which the relation's object store files are registered. No table can have this name."""
     return f"{relation.name} in the store"
 
 
 def rows_name(relation: Relation) -> str:
-    """What DuckDB calls the rows of a relation that are in no file."""
+    """Return the name under which the relation's in-memory rows are registered."""
     return f"{relation.name} in memory"
 
 
 def pattern(file: str) -> str:
-    """`file` as a pattern that matches only itself."""
+    """Return a glob pattern that matches only `file`."""
     return file.translate(_PLAIN)

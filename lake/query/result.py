@@ -1,7 +1,6 @@
-"""The answer to a query, and the shapes it leaves in: Arrow, pandas, Polars, CSV, JSON, a table for the terminal.
+"""The result of a query, and its conversions to Arrow, pandas, Polars, CSV, JSON and a table for the terminal.
 
-**Bounds**: `render` shows `rows_max` rows and cells of `cell_characters_max` characters; the other shapes are
-complete. Timestamps that Python cannot hold (before year 1, after 9999) are text.
+Only `render()` omits rows or truncates cells. The text formats also handle timestamps outside the years 1 to 9999.
 """
 
 from __future__ import annotations
@@ -24,7 +23,17 @@ _ROWS_PRINTED = 40
 
 
 class Result:
-    """Rows and columns of an answer. Anything that takes an Arrow stream takes it: `polars.DataFrame(result)`."""
+    """The rows and columns that a query returned.
+
+    It implements the Arrow stream interface, so other libraries accept it directly: `polars.DataFrame(result)`.
+
+    Example:
+        >>> result = Result(pa.table({"device": ["p1"], "bar": [2.5]}))
+        >>> len(result), result.columns
+        (1, ['device', 'bar'])
+        >>> print(result.json(), end="")
+        {"device": "p1", "bar": 2.5}
+    """
 
     def __init__(self, table: pa.Table) -> None:
         self._table = table
@@ -49,51 +58,54 @@ class Result:
 
     @property
     def schema(self) -> pa.Schema:
-        """Names and types of the columns."""
+        """The names and types of the columns."""
         return self._table.schema
 
     def arrow(self) -> pa.Table:
-        """The answer as a pyarrow.Table."""
+        """Return the result as a `pyarrow.Table`."""
         return self._table
 
     def dicts(self) -> list[dict[str, Any]]:
-        """The rows as Python's values by column; a timestamp that Python cannot hold is the nearest that it can."""
-        held = self._table
-        for index, field in enumerate(held.schema):
+        """Return a dict for each row. Timestamps outside the range of `datetime` are clamped to it."""
+        table = self._table
+        for index, field in enumerate(table.schema):
             if pa.types.is_timestamp(field.type) and field.type.unit == "us":
-                number = pc.min_element_wise(held[index].cast(pa.int64()), TIME_US_MAX, skip_nulls=False)
+                number = pc.min_element_wise(table[index].cast(pa.int64()), TIME_US_MAX, skip_nulls=False)
                 number = pc.max_element_wise(number, TIME_US_MIN, skip_nulls=False)
-                held = held.set_column(index, field, number.cast(field.type))
-        return list(held.to_pylist())
+                table = table.set_column(index, field, number.cast(field.type))
+        return list(table.to_pylist())
 
     def df(self) -> Any:
-        """The answer as a pandas.DataFrame. ModuleNotFoundError: pandas is not installed."""
+        """Return the result as a `pandas.DataFrame`. Raise ModuleNotFoundError if pandas is not installed."""
         _needed("pandas")
         return self._table.to_pandas()
 
     def pl(self) -> Any:
-        """The answer as a polars.DataFrame. ModuleNotFoundError: Polars is not installed."""
+        """Return the result as a `polars.DataFrame`. Raise ModuleNotFoundError if Polars is not installed."""
         return _needed("polars").from_arrow(self._table)
 
     pandas = df
     polars = pl
 
     def write_csv(self, output: TextIO) -> None:
-        """See `shapes.write_csv`."""
+        """Write CSV with a header line to `output`.
+
+        Nulls are empty, timestamps are ISO 8601 in UTC, and bytes are hex.
+        """
         write_csv(self.schema, self._table.to_batches(), output)
 
     def csv(self) -> str:
-        """`write_csv` as a string."""
+        """Return the output of `write_csv()` as a string."""
         output = io.StringIO()
         self.write_csv(output)
         return output.getvalue()
 
     def write_json(self, output: TextIO) -> None:
-        """See `shapes.write_json`."""
+        """Write one JSON object per row to `output`. Bytes are hex; NaN and infinities are strings."""
         write_json(self.schema, self._table.to_batches(), output)
 
     def json(self) -> str:
-        """`write_json` as a string."""
+        """Return the output of `write_json()` as a string."""
         output = io.StringIO()
         self.write_json(output)
         return output.getvalue()
@@ -109,17 +121,25 @@ class Result:
         hint: str = "--format csv or json gives all",
         whole: Collection[str] = (),
     ) -> str:
-        """A table for people: aligned columns, floats to 10 digits, not wider than `width`, and last lines that tell
-        what was left out and, with `hint`, how to see it. `total` is how many rows there are, where not all are here;
-        columns of numbers and times, and those named in `whole`, are not cut to fit."""
+        """Format the result as an aligned table, with floats to 10 digits. The last lines say what was left out.
+
+        Args:
+            rows_max: The maximum number of rows to show.
+            cell_characters_max: Longer cells are truncated.
+            width: The maximum width of a line. By default there is none.
+            ellipsis: The mark at the end of a truncated cell.
+            total: The total number of rows to report, if the result has only some of them.
+            hint: Advice on how to see what was left out.
+            whole: Columns that are not truncated to fit `width`. Numbers and times never are.
+        """
         if not self.columns:
             return "(no columns)"
-        shown = self._table.slice(0, rows_max)
-        numeric = [is_number(field.type) for field in shown.schema]
-        rows = [list(map(escaped, self.columns)), *cells(shown)]
+        visible = self._table.slice(0, rows_max)
+        numeric = [is_number(field.type) for field in visible.schema]
+        rows = [list(map(escaped, self.columns)), *cells(visible)]
         uncut = [
             right or pa.types.is_temporal(field.type) or field.name in whole
-            for field, right in zip(shown.schema, numeric, strict=True)
+            for field, right in zip(visible.schema, numeric, strict=True)
         ]
         text = table_lines(
             rows, numeric, width=width, whole=uncut, cell_width_max=cell_characters_max, ellipsis=ellipsis
@@ -128,10 +148,10 @@ class Result:
         if not len(self):
             lines.append("(no rows)")
         if len(self) > rows_max or total:
-            lines.append(f"({shown.num_rows:,} of {total or f'{len(self):,}'} rows; {hint}, LIMIT and WHERE choose)")
+            lines.append(f"({visible.num_rows:,} of {total or f'{len(self):,}'} rows; {hint}, LIMIT and WHERE choose)")
         if text.columns_left_out:
             names = ", ".join(map(escaped, self.columns[-text.columns_left_out :]))
-            lines.append(f"(no place for {names}; {hint})")
+            lines.append(f"(no room for {names}; {hint})")
         elif text.cells_cut:
             lines.append(f"({ellipsis} is cut; {hint})")
         return "\n".join(lines)

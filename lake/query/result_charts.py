@@ -1,11 +1,10 @@
-"""The chart of a query's answer: which columns are drawn over what, and one small chart for each series.
+"""Draw a query's result in the terminal: choose the axes, and draw one small chart per series.
 
-The first column is what the others are drawn over when it holds times, dates or numbers; else rows are drawn in their
-order. Each other numeric column is a series; columns of text name series (`SELECT ts, name, value` draws one chart for
-each name). Text and one number in each row (`SELECT device, count(*)`) are horizontal bars. Rows come in any order:
-they are drawn in the order of the first column.
+The first column is the x axis if it holds times, dates or numbers, and rows are sorted by it. Otherwise rows are drawn
+in their given order. Every other numeric column is a series. Text columns split the rows into series, so `SELECT ts,
+name, value` draws one chart per name. Text with one number per row (`SELECT device, count(*)`) gives horizontal bars.
 
-**Bounds**: `CHARTS_MAX` charts, `BARS_MAX` bars; the last line tells how many there would be.
+Limits: at most `CHARTS_MAX` charts or `BARS_MAX` bars are drawn. The last line then gives the total.
 """
 
 from __future__ import annotations
@@ -36,32 +35,32 @@ _FRACTIONS_BELOW_US = 10_000_000
 @dataclass(frozen=True, slots=True)
 class _Series:
     title: str
-    over: pa.Array | None
+    x_values: pa.Array | None
     values: pa.Array
 
 
 def charts(table: pa.Table, *, width: int, ascii_only: bool = False) -> list[str]:
-    """Lines of at most `width` columns that draw `table`. RejectError: it has nothing to draw."""
+    """Return lines of at most `width` characters that draw `table`. Raise RejectError if it has nothing to draw."""
     width = min(_WIDTH_MAX, max(_WIDTH_MIN, width))
     table = table.combine_chunks()
-    names = [field.name for field in table.schema if _is_text(field.type)]
-    numbers = [field.name for field in table.schema if is_number(field.type)]
+    label_columns = [field.name for field in table.schema if _is_text(field.type)]
+    value_columns = [field.name for field in table.schema if is_number(field.type)]
     first = table.schema.field(0) if table.num_columns else None
-    over = first.name if first is not None and (_is_time(first.type) or is_number(first.type)) else None
-    if over in numbers and len(numbers) > 1:
-        numbers.remove(over)
-    elif over in numbers:
-        over = None
-    if not numbers or len(set(table.column_names)) < table.num_columns:
+    x_column = first.name if first is not None and (_is_time(first.type) or is_number(first.type)) else None
+    if x_column in value_columns and len(value_columns) > 1:
+        value_columns.remove(x_column)
+    elif x_column in value_columns:
+        x_column = None
+    if not value_columns or len(set(table.column_names)) < table.num_columns:
         raise RejectError(
             "a chart needs a numeric column, and columns of different names; for instance "
             "SELECT ts, value FROM readings WHERE name = 'temperature'"
         )
     if table.num_rows == 0:
         return ["(no rows)"]
-    if over is None and len(numbers) == 1 and names and _one_row_each(table, names):
-        return _bars(table, names, numbers[0], width, ascii_only)
-    return _series_lines(table, over, names, numbers, width, ascii_only)
+    if x_column is None and len(value_columns) == 1 and label_columns and _one_row_each(table, label_columns):
+        return _bars(table, label_columns, value_columns[0], width, ascii_only)
+    return _series_lines(table, x_column, label_columns, value_columns, width, ascii_only)
 
 
 def _is_text(type: pa.DataType) -> bool:
@@ -77,17 +76,17 @@ def _one_row_each(table: pa.Table, names: list[str]) -> bool:
     return bool(table.group_by(names).aggregate([]).num_rows == table.num_rows)
 
 
-def _bars(table: pa.Table, names: list[str], number: str, width: int, ascii_only: bool) -> list[str]:
-    column = table[number].cast(pa.float64())
-    shown = table.filter(pc.fill_null(pc.is_finite(column), False))
-    rows = shown.slice(0, BARS_MAX)
+def _bars(table: pa.Table, names: list[str], value_column: str, width: int, ascii_only: bool) -> list[str]:
+    column = table[value_column].cast(pa.float64())
+    finite = table.filter(pc.fill_null(pc.is_finite(column), False))
+    rows = finite.slice(0, BARS_MAX)
     dots = "~" if ascii_only else "…"
     labels = [cut(" ".join(row), _LABEL_MAX, dots) for row in cells(rows.select(names))]
     widest = max(map(width_of, labels), default=0)
-    lines = [f"{escaped(number)} by {', '.join(map(escaped, names))}"]
+    lines = [f"{escaped(value_column)} by {', '.join(map(escaped, names))}"]
     lines += bar_lines(
         [padded(label, widest) for label in labels],
-        rows[number].cast(pa.float64()).to_pylist(),
+        rows[value_column].cast(pa.float64()).to_pylist(),
         width=width,
         ascii_only=ascii_only,
     )
@@ -95,112 +94,116 @@ def _bars(table: pa.Table, names: list[str], number: str, width: int, ascii_only
 
 
 def _series_lines(
-    table: pa.Table, over: str | None, names: list[str], numbers: list[str], width: int, ascii_only: bool
+    table: pa.Table, x_column: str | None, names: list[str], numbers: list[str], width: int, ascii_only: bool
 ) -> list[str]:
     groups = table.group_by(names, use_threads=False).aggregate([]).num_rows if names else 1
     total = groups * len(numbers)
     lines: list[str] = []
-    for series in _series(table, over, names, numbers):
+    for series in _series(table, x_column, names, numbers):
         lines += [*([""] if lines else []), cut(series.title, width, "~" if ascii_only else "…")]
         lines += _drawn(series, width, ascii_only)
     return lines + _left_out(min(total, CHARTS_MAX), total, "charts", "WHERE chooses")
 
 
-def _left_out(shown: int, total: int, what: str, how: str) -> list[str]:
-    return [f"({shown:,} of {total:,} {what}; {how})"] if shown < total else []
+def _left_out(drawn_count: int, total: int, noun: str, advice: str) -> list[str]:
+    return [f"({drawn_count:,} of {total:,} {noun}; {advice})"] if drawn_count < total else []
 
 
-def _series(table: pa.Table, over: str | None, names: list[str], numbers: list[str]) -> Iterator[_Series]:
-    """At most `CHARTS_MAX`, by name."""
-    if over is not None:
-        table = table.filter(pc.is_valid(table[over])).sort_by(over)
+def _series(table: pa.Table, x_column: str | None, names: list[str], numbers: list[str]) -> Iterator[_Series]:
+    """Yield at most `CHARTS_MAX` series, sorted by name."""
+    if x_column is not None:
+        table = table.filter(pc.is_valid(table[x_column])).sort_by(x_column)
     groups: list[dict[str, Any]] = [{}]
     if names:
-        found = table.group_by(names, use_threads=False).aggregate([])
-        groups = found.sort_by([(name, "ascending") for name in names]).slice(0, CHARTS_MAX).to_pylist()
-    made = 0
+        labels = table.group_by(names, use_threads=False).aggregate([])
+        groups = labels.sort_by([(name, "ascending") for name in names]).slice(0, CHARTS_MAX).to_pylist()
+    count = 0
     for group in groups:
         rows = table
         for name, value in group.items():
             column = rows[name]
             rows = rows.filter(pc.is_null(column) if value is None else pc.equal(column, value))
         for number in numbers:
-            if made == CHARTS_MAX:
+            if count == CHARTS_MAX:
                 return
-            made += 1
+            count += 1
             parts = [str(value) for value in group.values()]
-            # `SELECT ts, name, value`: the name says it all.
+            # For `SELECT ts, name, value`, the name alone is the title.
             parts += [] if parts and numbers == ["value"] else [number]
             title = " ".join(map(escaped, parts))
-            yield _Series(title, None if over is None else rows[over], rows[number].cast(pa.float64(), safe=False))
+            yield _Series(
+                title, None if x_column is None else rows[x_column], rows[number].cast(pa.float64(), safe=False)
+            )
 
 
 def _drawn(series: _Series, width: int, ascii_only: bool) -> list[str]:
-    """The chart, and below it the ends of what it is drawn over."""
-    good = pc.fill_null(pc.is_finite(series.values), False)
-    values = series.values.filter(good).to_pylist()
+    """Return the lines of one chart, followed by the labels of its x axis."""
+    is_finite = pc.fill_null(pc.is_finite(series.values), False)
+    values = series.values.filter(is_finite).to_pylist()
     if not values:
         return ["(no values)"]
-    ends = [f"{value:.6g}" for value in (min(values), max(values))]
-    room = max(1, width - max(map(len, ends)) - 2)
-    if series.over is None:
-        return chart_lines(values, width=room, ascii_only=ascii_only)
-    over = series.over
-    known = pc.if_else(good, series.values, None).to_pylist()
-    positions = _positions(over)
-    placed = _placed(positions, known, room)
-    lines = chart_lines(placed, width=room, ascii_only=ascii_only)
-    if (over_wide := max(map(width_of, lines)) - width) > 0:
-        # Means have more digits than the ends of the values: less room is left beside them.
-        placed = _placed(positions, known, max(1, room - over_wide))
-        lines = chart_lines(placed, width=room, ascii_only=ascii_only)
+    y_labels = [f"{value:.6g}" for value in (min(values), max(values))]
+    plot_width = max(1, width - max(map(len, y_labels)) - 2)
+    if series.x_values is None:
+        return chart_lines(values, width=plot_width, ascii_only=ascii_only)
+    x_values = series.x_values
+    y_values = pc.if_else(is_finite, series.values, None).to_pylist()
+    positions = _positions(x_values)
+    resampled = _placed(positions, y_values, plot_width)
+    lines = chart_lines(resampled, width=plot_width, ascii_only=ascii_only)
+    if (excess := max(map(width_of, lines)) - width) > 0:
+        # The averages have longer labels than the original extremes, which leaves less width for the plot.
+        resampled = _placed(positions, y_values, max(1, plot_width - excess))
+        lines = chart_lines(resampled, width=plot_width, ascii_only=ascii_only)
     margin = lines[0].index("|")
-    left, right = _ends(over)
-    # Its lowest line is drawn over the whole width.
-    drawn = max(map(width_of, lines)) - margin - 1
-    space = max(1, drawn - width_of(left) - width_of(right))
+    left, right = _ends(x_values)
+    # The chart's bottom line spans its full width.
+    drawn_width = max(map(width_of, lines)) - margin - 1
+    space = max(1, drawn_width - width_of(left) - width_of(right))
     axis = left if left == right else f"{left}{' ' * space}{right}"
     return [line[:width] for line in [*lines, f"{' ' * margin} {axis}"]]
 
 
-def _positions(over: Any) -> list[float]:
-    """Where in order the values stand, as floats (times as microseconds or days)."""
-    if pa.types.is_timestamp(over.type) or pa.types.is_date64(over.type):
-        over = over.cast(pa.int64())
-    elif pa.types.is_date32(over.type):
-        over = over.cast(pa.int32())
-    found: list[float] = over.cast(pa.float64(), safe=False).to_pylist()
-    return found
+def _positions(x_values: Any) -> list[float]:
+    """Convert the x values to floats. Times become microseconds or days."""
+    if pa.types.is_timestamp(x_values.type) or pa.types.is_date64(x_values.type):
+        x_values = x_values.cast(pa.int64())
+    elif pa.types.is_date32(x_values.type):
+        x_values = x_values.cast(pa.int32())
+    positions: list[float] = x_values.cast(pa.float64(), safe=False).to_pylist()
+    return positions
 
 
-def _placed(positions: list[float], values: list[float | None], room: int) -> list[float | None]:
-    """`values` at their places on a line of at most `room`: averages where several fall together, None in gaps."""
+def _placed(positions: list[float], values: list[float | None], width_max: int) -> list[float | None]:
+    """Distribute `values` over at most `width_max` buckets by position. Return each bucket's mean, or None if it is
+    empty.
+    """
     low, high = positions[0], positions[-1]
     steps = sorted(b - a for a, b in itertools.pairwise(positions) if b > a)
     if not steps:
         return [_mean([value for value in values if value is not None])]
-    # As many places as the usual step fits, so that what comes regularly has no gaps between.
-    places = int(min(room, max(2, round((high - low) / steps[len(steps) // 2]) + 1)))
-    sums: list[list[float]] = [[] for _ in range(places)]
+    # Size the buckets by the median step, so that regularly spaced values leave no gaps.
+    bucket_count = int(min(width_max, max(2, round((high - low) / steps[len(steps) // 2]) + 1)))
+    buckets: list[list[float]] = [[] for _ in range(bucket_count)]
     for position, value in zip(positions, values, strict=True):
         if value is not None:
-            sums[round((position - low) / (high - low) * (places - 1))].append(value)
-    return [_mean(found) for found in sums]
+            buckets[round((position - low) / (high - low) * (bucket_count - 1))].append(value)
+    return [_mean(bucket) for bucket in buckets]
 
 
 def _mean(values: list[float]) -> float | None:
-    # Divided first: a sum of what floats can hold may be more than they can.
+    # Divide first, because the sum of large floats could overflow.
     return sum(value / len(values) for value in values) if values else None
 
 
-def _ends(over: Any) -> tuple[str, str]:
-    """The first and the last value of the first column as labels."""
-    if not pa.types.is_timestamp(over.type):
-        first, last = over[0].as_py(), over[-1].as_py()
+def _ends(x_values: Any) -> tuple[str, str]:
+    """Return labels for the first and the last x value."""
+    if not pa.types.is_timestamp(x_values.type):
+        first, last = x_values[0].as_py(), x_values[-1].as_py()
         return _number(first), _number(last)
-    plain = over.cast(pa.timestamp("us"))
-    left, right = (str(value.cast(pa.string()).as_py()) for value in (plain[0], plain[-1]))
-    if plain[-1].value - plain[0].value >= _FRACTIONS_BELOW_US:
+    naive = x_values.cast(pa.timestamp("us"))
+    left, right = (str(value.cast(pa.string()).as_py()) for value in (naive[0], naive[-1]))
+    if naive[-1].value - naive[0].value >= _FRACTIONS_BELOW_US:
         left, right = (text.partition(".")[0] for text in (left, right))
     return left, right
 

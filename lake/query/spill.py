@@ -1,7 +1,8 @@
-"""Temporary folders of queries: each is locked by its query, so that whoever comes later sees which are left behind.
+"""Temporary folders into which queries spill data that does not fit in memory.
 
-**Delivery**: the system ends a lock with its process, however that ends. A folder without a lock file belongs to an
-older Edgewater, or is being made: it goes when nobody has written to it for a day.
+Each query locks its folder, and the operating system releases the lock however the process exits. So an unlocked folder
+is left over and can be deleted. A folder without a lock file is being created or belongs to an older Edgewater. It is
+deleted after a day without writes.
 """
 
 from __future__ import annotations
@@ -23,21 +24,23 @@ _UNLOCKED_KEPT_S = 86_400.0
 
 
 @contextmanager
-def spill_folder(place: Path | None = None) -> Iterator[Path]:
-    """A folder for one query, which goes with it; what killed queries have left goes first.
+def spill_folder(path: Path | None = None) -> Iterator[Path]:
+    """Create a folder for one query, and delete it afterwards.
 
-    At `place`, where an earlier one was, or at a new one. OSError: `place` cannot be had."""
-    if place is None:
+    Reuse the `path` of an earlier folder if it is given, and raise OSError if it cannot be created. Otherwise delete
+    the leftovers of killed queries first, and choose a new path.
+    """
+    if path is None:
         delete_leftovers()
         folder = Path(tempfile.mkdtemp(prefix=_PREFIX))
     else:
-        folder = place
+        folder = path
         folder.mkdir(0o700)
     try:
-        # Under its name only once it is locked.
+        # The lock file gets its name only after it is locked.
         new = folder / "new"
         with new.open("wb") as lock:
-            with suppress(OSError):  # a file system without locks: then a day decides
+            with suppress(OSError):  # Without file locks, the age of the folder decides.
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 new.rename(folder / _LOCK)
             yield folder
@@ -46,19 +49,19 @@ def spill_folder(place: Path | None = None) -> Iterator[Path]:
 
 
 def is_unused(folder: Path) -> bool:
-    """Whether its query needed no temporary files."""
+    """Return True if the query has left no temporary files in `folder`."""
     with suppress(OSError):
         return set(os.listdir(folder)) <= {_LOCK, "new"}
     return False
 
 
 def delete_leftovers() -> int:
-    """Delete the folders whose query is gone; how many."""
+    """Delete the folders whose query no longer runs, and return their number."""
     deleted = 0
     for folder in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
         with suppress(OSError):
-            found = folder.lstat()
-            if found.st_uid == os.getuid() and _is_left(folder, found.st_mtime):
+            stat = folder.lstat()
+            if stat.st_uid == os.getuid() and _is_left(folder, stat.st_mtime):
                 shutil.rmtree(folder)
                 deleted += 1
     return deleted

@@ -1,4 +1,4 @@
-"""The tree that DuckDB's `json_serialize_sql` makes of a statement."""
+"""Walk the syntax tree that DuckDB's `json_serialize_sql` returns."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ __all__ = ["nodes_of"]
 
 
 def nodes_of(tree: object) -> Iterator[dict[str, Any]]:
-    """Every object within a tree."""
+    """Yield every JSON object in `tree`, depth first."""
     if isinstance(tree, dict):
         yield tree
         for value in tree.values():

@@ -1,6 +1,6 @@
-"""Small charts for a terminal: numbers to lines of block characters.
+"""Draw numbers as small charts of block characters.
 
-**Bounds**: at most `width` columns (neighbouring values are averaged) and `height` lines.
+Limits: a chart has at most `width` columns and `height` lines. Neighbouring values are averaged to fit.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ def chart_lines(
     unit: str = "",
     ascii_only: bool = False,
 ) -> list[str]:
-    """Bars from the lowest to the highest of the finite `values`, oldest first, with both ends labelled.
+    """Draw the finite `values` from left to right as vertical bars, with the minimum and maximum labelled.
 
-    None is a place without a value, left blank; with one, `values` has at most `width` entries, which are not averaged.
-    Returns `height` lines, or one that says there is nothing to draw.
+    None leaves a blank column. If there is a None, nothing is averaged, so `values` must have at most `width` entries.
+    Return `height` lines, or one line that says that there is nothing to draw.
     """
     finite = [value for value in values if value is not None and math.isfinite(value)]
     if not finite:
@@ -44,7 +44,7 @@ def chart_lines(
     bars: Sequence[float | None] = values if None in values else _buckets(finite, width)
     drawn = [value for value in bars if value is not None]
     low, high = min(drawn), max(drawn)
-    # Halves: the distance between the ends of what a float holds is no float.
+    # Halve the values, because the difference between two extreme floats could overflow.
     span = (high / 2 - low / 2) or 1.0
     levels = [0 if value is None else max(1, round((value / 2 - low / 2) / span * height * 8)) for value in bars]
     top, bottom = f"{high:.6g}{unit}", f"{low:.6g}{unit}"
@@ -59,13 +59,13 @@ def chart_lines(
 
 
 def bar_lines(labels: Sequence[str], values: Sequence[float], *, width: int, ascii_only: bool = False) -> list[str]:
-    """One horizontal bar for each of `values`, all finite, from zero; `labels` have one width."""
+    """Draw a horizontal bar from zero for each value. All `values` must be finite, and all `labels` equally wide."""
     highest = max((abs(value) for value in values), default=0.0) or 1.0
     numbers = [f"{value:.6g}" for value in values]
-    room = max(1, width - max(map(width_of, labels), default=0) - max(map(len, numbers), default=0) - 3)
+    bar_width = max(1, width - max(map(width_of, labels), default=0) - max(map(len, numbers), default=0) - 3)
     lines = []
     for label, value, number in zip(labels, values, numbers, strict=True):
-        eighths = round(abs(value) / highest * room * 8)
+        eighths = round(abs(value) / highest * bar_width * 8)
         bar = "#" * round(eighths / 8) if ascii_only else "█" * (eighths // 8) + _PARTS[eighths % 8].strip()
         lines.append(f"{label} |{bar} {number}".rstrip())
     return lines

@@ -1,1 +1,1 @@
-"""Where a lake's bytes are: a folder (`storage`) or a bucket (`object_store`), by `address`, with clear `errors`."""
+"""Storage backends for a lake: a local directory (`storage`) or an S3-compatible bucket (`object_store`)."""

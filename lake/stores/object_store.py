@@ -1,16 +1,17 @@
-"""A lake in an S3-compatible object store: the verbs of `storage` by obstore, which no other module imports.
+"""Implement `Storage` for an S3-compatible object store. This is the only module that imports obstore.
 
-`create` is a conditional put (If-None-Match: *), which the store decides: one of any number of creators gets the name.
-Everything else is plain: an object is there whole or not at all, and who reads after a write sees it; S3 promises both.
-A data file is collected, beyond `SPOOL_BYTES_MAX` on the local disk, and uploaded when it is closed.
+`create()` is a conditional put (If-None-Match: *), so the store lets exactly one of several writers have a name. The
+rest relies on two promises of S3: objects appear atomically, and reads see earlier writes. A data file is buffered, on
+the local disk beyond `SPOOL_BYTES_MAX`, and uploaded when it is closed.
 
-**Delivery**: what the store has acknowledged is durable by the store's own promise, so the syncs do nothing here. A put
-whose answer is lost is sent again; `create` then says that the name exists, and the random id in what is read back
-tells whose it is. What is not known after the last try is a RetryError. `kill -9` within an upload leaves no object;
-parts of one in several parts stay unseen until the bucket's rule for incomplete uploads removes them. **Bounds**: an
-operation is tried for `RETRY_S` with growing, random pauses; requests end after `REQUEST_TIMEOUT_S`; `read` refuses
-objects over `OBJECT_BYTES_MAX`, `list` folders of over `NAMES_MAX` names; an upload has `PARTS_AT_ONCE` parts of
-`PART_BYTES` in flight.
+Guarantees: an acknowledged write is durable by the store's own promise, so syncing does nothing. A put whose response
+is lost is sent again. `create()` then reports that the name exists, and the caller recognises its own object by the
+random id in it. An outcome that is still unknown after the last attempt raises RetryError. `kill -9` during an upload
+leaves no object. Parts of a multipart upload stay invisible until the bucket's lifecycle rule removes them.
+
+Limits: an operation is retried for `RETRY_S` with randomized exponential backoff, and each request times out after
+`REQUEST_TIMEOUT_S`. `read()` rejects objects over `OBJECT_BYTES_MAX`, and `list()` rejects folders with over
+`NAMES_MAX` names. An upload has `PARTS_AT_ONCE` parts of `PART_BYTES` in flight.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from edgewater.errors import LimitError, RetryError, StopError
 from edgewater.limits import MIB
 from edgewater.system.backoff import Backoff
 from edgewater.system.crash_points import crash_point
-from lake.stores import paths as layout
+from lake.stores import paths
 from lake.stores.object_store_errors import reason, stop
 from lake.stores.object_store_url import (
     ATTEMPTS_MAX,
@@ -57,12 +58,12 @@ NAMES_MAX = 1_000_000
 SPOOL_BYTES_MAX = 16 * MIB
 PART_BYTES = 8 * MIB
 PARTS_AT_ONCE = 4
-"""At REQUEST_TIMEOUT_S for each part, an upload needs 1.6 MB/s."""
+"""To send each part within `REQUEST_TIMEOUT_S`, an upload needs 1.6 MB/s."""
 
 _CONFIG = {"aws_conditional_put": "etag", "aws_disable_bulk_delete": "true"}
 _BACKOFF_FIRST_S = 0.05
 _DELETE_RETRY_S = 5
-"""Less than for the rest: what stays is an orphan or removed the next time, and many deletes follow one another."""
+"""Deletes give up sooner than other operations, because they come in long runs and a missed file is deleted later."""
 _PROBES = 8
 _ERRORS = (exceptions.BaseError, OSError)
 
@@ -70,7 +71,7 @@ T = TypeVar("T")
 
 
 class ObjectStorage:
-    """A lake at `address`; any number of processes on any machines may use it at once. Thread-safe."""
+    """The storage of a lake at `address`. It is thread-safe, and processes on any machine may use the lake at once."""
 
     def __init__(self, address: StoreAddress) -> None:
         self._address = address
@@ -85,8 +86,8 @@ class ObjectStorage:
                     "connect_timeout": CONNECT_TIMEOUT_S * seconds,
                     "timeout": REQUEST_TIMEOUT_S * seconds,
                 },
-                # What obstore does not repeat - puts with a condition, bodies that break off - is repeated here, so
-                # that its own tries, each within one of ours, are few.
+                # obstore does not retry conditional puts or interrupted bodies, so this class has its own retry loop.
+                # obstore's retries run inside each of our attempts, so they are kept few.
                 retry_config={
                     "max_retries": 3,
                     "retry_timeout": REQUEST_TIMEOUT_S * seconds,
@@ -97,22 +98,25 @@ class ObjectStorage:
             raise StopError(f"{address} cannot be used: {reason(error)}") from None
 
     def make_folders(self) -> None:
-        """Try whether this store can hold a lake; there are no folders to be made.
+        """Check that this store can hold a lake. An object store has no folders to create.
 
-        StopError: the bucket is missing or refuses us, or the store ignores the condition of a put.
+        Raise StopError if the bucket is missing, denies access, or ignores the condition of a put.
         """
-        path = f"{layout.STAGING}/{layout.new_id()}"
+        path = f"{paths.STAGING}/{paths.new_id()}"
         try:
             with ThreadPoolExecutor(_PROBES, "lake-probe") as executor:
-                # An answer that was lost makes a winner look like a loser, so none may be known to have won.
-                won = sum(executor.map(lambda each: self.create(path, b"%d" % each, "lake.probe"), range(_PROBES)))
-                again = self.create(path, b"again", "lake.probe")
+                # A lost response makes the winner look like a loser, so zero winners is acceptable.
+                winners = sum(
+                    executor.map(lambda number: self.create(path, b"%d" % number, "lake.probe"), range(_PROBES))
+                )
+                overwrote = self.create(path, b"again", "lake.probe")
         finally:
             self.delete(path)
-        if won > 1 or again:
+        if winners > 1 or overwrote:
             raise StopError(
-                f"{self._address} at {self._address.server} cannot hold a lake: it took {won + again} of {_PROBES + 1} "
-                "puts of one object with If-None-Match: *, and may take one; use a store that knows conditional puts"
+                f"{self._address} at {self._address.server} cannot hold a lake: it took {winners + overwrote} of "
+                f"{_PROBES + 1} puts of one object with If-None-Match: *, and may take one; "
+                "use a store that knows conditional puts"
             )
 
     def create(self, path: str, content: bytes, point: str) -> bool:
@@ -122,7 +126,7 @@ class ObjectStorage:
             try:
                 obstore.put(self._store, path, content, mode="create", use_multipart=False)
             except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
-                # Also what obstore makes of 409: two puts met, and it may be that none took place.
+                # obstore also raises this for status 409: two puts collided, and possibly neither took effect.
                 return False if self._exists(path) else None
             return True
 
@@ -135,11 +139,11 @@ class ObjectStorage:
     def read(self, path: str) -> bytes | None:
         def get() -> bytes | None:
             try:
-                found = obstore.get(self._store, path)
-                size = found.meta["size"]
+                response = obstore.get(self._store, path)
+                size = response.meta["size"]
                 if size > OBJECT_BYTES_MAX:
-                    raise LimitError(f"size of {path} in bytes", size, OBJECT_BYTES_MAX, "this is no file of a lake")
-                return bytes(found.bytes())
+                    raise LimitError(f"size of {path} in bytes", size, OBJECT_BYTES_MAX, "this is not a lake's file")
+                return bytes(response.bytes())
             except FileNotFoundError as error:
                 self._stop_if_hopeless(error)
                 return None
@@ -147,10 +151,10 @@ class ObjectStorage:
         return self._tried(get, f"reading {path}")
 
     def list(self, folder: str) -> list[str]:
-        found = self._tried(lambda: obstore.list_with_delimiter(self._store, folder), f"listing {folder}")
+        listing = self._tried(lambda: obstore.list_with_delimiter(self._store, folder), f"listing {folder}")
         names = [
             path.rstrip("/").rpartition("/")[2]
-            for path in (*found["common_prefixes"], *(each["path"] for each in found["objects"]))
+            for path in (*listing["common_prefixes"], *(entry["path"] for entry in listing["objects"]))
         ]
         if len(names) > NAMES_MAX:
             raise LimitError(f"names in {folder}", len(names), NAMES_MAX, "is the lake's maintenance running?")
@@ -166,20 +170,22 @@ class ObjectStorage:
         self._tried(delete, f"deleting {path}", _DELETE_RETRY_S)
 
     def sync(self, folder: str) -> None:
-        """Nothing: what was acknowledged is durable."""
+        """Do nothing, because acknowledged writes are durable."""
 
-    def sync_files(self, paths: Iterable[str]) -> None:
-        """Nothing: what was acknowledged is durable."""
+    def sync_files(self, file_paths: Iterable[str]) -> None:
+        """Do nothing, because acknowledged writes are durable."""
 
     def alone(self, folder: str) -> AbstractContextManager[None]:
-        """StopError: this is asked for to mend what power loss left of a log, and a store leaves whole objects."""
+        """Raise StopError. This lock is only needed to repair files torn by a power loss, which an object store never
+        has.
+        """
         raise StopError(
             f"{self.location(folder)} has a gap or half a file, which neither a lake nor a store makes; did somebody "
             "else write or delete there? Restore it from a copy"
         )
 
-    def turn(self, folder: str) -> AbstractContextManager[None]:  # noqa: ARG002 - as a directory's
-        """Nobody waits: a collision costs two requests, and so would a lock."""
+    def turn(self, folder: str) -> AbstractContextManager[None]:  # noqa: ARG002 - required by Storage
+        """Do not queue: a collision costs two requests, and so would a lock."""
         return nullcontext()
 
     def open_output(self, path: str) -> BinaryIO:
@@ -190,7 +196,7 @@ class ObjectStorage:
 
         def put() -> None:
             content.seek(0)
-            # Not create: the name is random, and who repeats an upload must not stumble over its own first try.
+            # Use an unconditional put: the name is random, and a retry must not fail on its own first attempt.
             obstore.put(
                 self._store,
                 path,
@@ -213,19 +219,18 @@ class ObjectStorage:
         return self._tried(head, f"looking for {path}")
 
     def leftovers(self) -> tuple[str, ...]:
-        """None: an object is there whole or not at all, also what deltalake writes; parts of an upload are the bucket's
-        to remove."""
+        """Return nothing: objects appear atomically, and the bucket removes incomplete uploads itself."""
         return ()
 
     def clock_ahead_s(self) -> float:
-        # Always the same object, so that a process that is killed here leaves one and not many.
-        path = f"{layout.STAGING}/clock"
+        # Always use the same object, so that killed processes cannot leave more than one behind.
+        path = f"{paths.STAGING}/clock"
 
-        def ask() -> float:
+        def measure() -> float:
             obstore.put(self._store, path, b"what time is it?", use_multipart=False)
             return time.time() - obstore.head(self._store, path)["last_modified"].timestamp()
 
-        return self._tried(ask, f"writing {path}")
+        return self._tried(measure, f"writing {path}")
 
     def location(self, path: str) -> str:
         return f"{self._address}/{path}".rstrip("/")
@@ -270,38 +275,45 @@ class ObjectStorage:
             return False
         return True
 
-    def _tried(self, operation: Callable[[], T], what: str, retry_s: float | None = None) -> T:
-        """`operation`, which may be done twice, tried until it succeeds. RetryError, StopError."""
-        return self._repeated(lambda: (operation(),), what, retry_s)[0]
+    def _tried(self, operation: Callable[[], T], description: str, retry_s: float | None = None) -> T:
+        """Call the idempotent `operation` until it succeeds. Raise RetryError on timeout, or StopError on a permanent
+        error.
+        """
+        return self._repeated(lambda: (operation(),), description, retry_s)[0]
 
-    def _repeated(self, operation: Callable[[], T | None], what: str, retry_s: float | None = None) -> T:
-        """`operation` until it tells something else than None. RetryError, StopError."""
-        ends = time.monotonic() + (RETRY_S if retry_s is None else retry_s)
+    def _repeated(self, operation: Callable[[], T | None], description: str, retry_s: float | None = None) -> T:
+        """Call `operation` until it returns something other than None.
+
+        Raise RetryError or StopError like `_retry()`.
+        """
+        deadline_s = time.monotonic() + (RETRY_S if retry_s is None else retry_s)
         backoff = Backoff(_BACKOFF_FIRST_S, BACKOFF_MAX_S, jitter=0.5)
-        tries = 0
+        attempts = 0
         while True:
-            tries += 1
-            told = "two writers met"
+            attempts += 1
+            last_error = "two writers collided"
             try:
-                done = operation()
-                if done is not None:
-                    return done
+                result = operation()
+                if result is not None:
+                    return result
             except _ERRORS as error:
                 self._stop_if_hopeless(error)
-                told = reason(error)
-            pause_s = backoff.next_s()
-            if time.monotonic() + pause_s > ends:
-                raise RetryError(f"{what} at {self._address.server} did not succeed in {tries} tries: {told}")
-            time.sleep(pause_s)
+                last_error = reason(error)
+            delay_s = backoff.next_s()
+            if time.monotonic() + delay_s > deadline_s:
+                raise RetryError(
+                    f"{description} at {self._address.server} did not succeed in {attempts} tries: {last_error}"
+                )
+            time.sleep(delay_s)
 
     def _stop_if_hopeless(self, error: Exception) -> None:
-        hopeless = stop(self._address, error)
-        if hopeless is not None:
-            raise hopeless from None
+        permanent_error = stop(self._address, error)
+        if permanent_error is not None:
+            raise permanent_error from None
 
 
 class _Upload(io.RawIOBase):
-    """A file that becomes an object when it is closed; left by an exception, it becomes nothing."""
+    """A file that is uploaded when it is closed, unless its `with` block raised an exception."""
 
     def __init__(self, upload: Callable[[tempfile.SpooledTemporaryFile[bytes]], None]) -> None:
         super().__init__()
@@ -343,6 +355,6 @@ class _Upload(io.RawIOBase):
             super().close()
 
     def __del__(self) -> None:
-        # A file nobody closed was left by an exception.
+        # A file that was never closed was abandoned because of an exception.
         self._abandoned = True
         super().__del__()

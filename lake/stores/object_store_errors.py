@@ -1,10 +1,10 @@
-"""What an S3-compatible store's errors mean: whom they ask to act, in words without the store's XML.
+"""Classify the errors of an S3-compatible store, and turn them into messages without the store's XML.
 
-Errors come as text through three libraries (obstore, deltalake, pyarrow); what they have in common are the codes of
-https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html.
+Errors arrive as text through obstore, deltalake and pyarrow. What they share are the codes of
+https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html. An unrecognised error is treated as temporary.
 
-**Delivery**: an error that nobody here knows is one to try again. **Bounds**: `REASON_CHARACTERS_MAX` of a reason; the
-store's document, which may hold the id of a key, is left out but for its code and message.
+Limits: a reason has at most `REASON_CHARACTERS_MAX` characters. Only the code and message of the store's error document
+are kept, because the rest may contain an access key id.
 """
 
 from __future__ import annotations
@@ -39,45 +39,45 @@ _REGION = ("PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocation
 _CLOCK = ("RequestTimeTooSkewed",)
 _BUCKET = ("NoSuchBucket", "NO_SUCH_BUCKET", "InvalidBucketName")
 _NO_KEYS = ("169.254.169.254", "169.254.170.2", "fd00:ec2::254")
-"""Where the libraries ask a machine for its role, when nobody has given them keys."""
+"""The addresses at which the libraries request the machine's role when they have no credentials."""
 
 
 def reason(error: object) -> str:
-    """The text of an error in one line: of the store's own document only code and message, nothing for debugging."""
+    """Return an error as one line, without debug output and with only the code and message of the store's XML."""
 
-    def short(match: re.Match[str]) -> str:
+    def shorten(match: re.Match[str]) -> str:
         code, message = _CODE.search(match[0]), _MESSAGE.search(match[0])
-        return ": ".join(found[1] for found in (code, message) if found) or "an error without a code"
+        return ": ".join(part[1] for part in (code, message) if part) or "an error without a code"
 
-    text = " ".join(_DOCUMENT.sub(short, _DEBUG.sub("", str(error))).split())
+    text = " ".join(_DOCUMENT.sub(shorten, _DEBUG.sub("", str(error))).split())
     text = redacted(text) if "://" in text else text
     return text if len(text) <= REASON_CHARACTERS_MAX else f"{text[: REASON_CHARACTERS_MAX - 3]}..."
 
 
 def stop(address: StoreAddress, error: object) -> StopError | None:
-    """What a person has to do about `error`; None when the same may be tried again."""
+    """Return a StopError that tells the user how to fix `error`, or None if the operation can be retried."""
     text = _DEBUG.sub("", str(error))
 
-    def tells(*words: str) -> bool:
+    def mentions(*words: str) -> bool:
         return any(word in text for word in words)
 
-    if tells(*_NO_KEYS):
-        wanted = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give this machine a role"
-    elif tells(*_BUCKET):
-        wanted = f"there is no bucket {address.bucket} there; create it, or correct the URL or AWS_ENDPOINT_URL"
-    elif tells(*_KEYS):
-        wanted = "the keys are wrong or too old; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN"
-    elif tells(*_CLOCK):
-        wanted = "this machine's clock is wrong; set it"
-    elif tells(*_REGION):
-        wanted = f"the bucket is not in {address.region}; set AWS_REGION to its region"
-    elif tells("NotImplemented", "501 Not Implemented"):
-        wanted = "it does not have what a lake needs (conditional puts); use another store"
-    elif tells(*_DENIED):
-        wanted = (
+    if mentions(*_NO_KEYS):
+        advice = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give this machine a role"
+    elif mentions(*_BUCKET):
+        advice = f"there is no bucket {address.bucket} there; create it, or correct the URL or AWS_ENDPOINT_URL"
+    elif mentions(*_KEYS):
+        advice = "the keys are wrong or too old; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN"
+    elif mentions(*_CLOCK):
+        advice = "this machine's clock is wrong; set it"
+    elif mentions(*_REGION):
+        advice = f"the bucket is not in {address.region}; set AWS_REGION to its region"
+    elif mentions("NotImplemented", "501 Not Implemented"):
+        advice = "it does not have what a lake needs (conditional puts); use another store"
+    elif mentions(*_DENIED):
+        advice = (
             "the keys may not do this; allow s3:GetObject, s3:PutObject, s3:DeleteObject, s3:AbortMultipartUpload and "
             "s3:ListBucket"
         )
     else:
         return None
-    return StopError(f"{address} at {address.server} cannot be used: {wanted} ({reason(error)})")
+    return StopError(f"{address} at {address.server} cannot be used: {advice} ({reason(error)})")

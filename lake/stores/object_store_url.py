@@ -1,11 +1,13 @@
-"""Where an object store is and how to get in: one description, of which each library is told in its own words.
+"""The location and credentials of an object store, in one description from which each library is configured.
 
-The place is a URL, `s3://bucket/prefix`; everything else are the variables of the environment that other S3 tools
-read too: AWS_ENDPOINT_URL_S3 or AWS_ENDPOINT_URL (none: Amazon's), AWS_REGION or AWS_DEFAULT_REGION, AWS_ACCESS_KEY_ID,
-AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN. Without keys each library asks the machine for its role.
+The location is a URL, `s3://bucket/prefix`. The rest comes from the environment variables that other S3 tools read:
+AWS_ENDPOINT_URL_S3 or AWS_ENDPOINT_URL (by default Amazon's), AWS_REGION or AWS_DEFAULT_REGION, AWS_ACCESS_KEY_ID,
+AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. Without keys, each library uses the machine's role.
 
-Keys are in no `repr` and no message. **Bounds**: what S3 allows - buckets of 3 to 63 characters, keys of 1024 bytes,
-of which the prefix may have `PREFIX_BYTES_MAX`.
+Guarantees: credentials appear in no `repr` and no message.
+
+Limits: S3 allows bucket names of 3 to 63 characters and object keys of 1024 bytes, of which the prefix may use
+`PREFIX_BYTES_MAX`.
 """
 
 from __future__ import annotations
@@ -33,25 +35,25 @@ PREFIX_BYTES_MAX = 512
 CONNECT_TIMEOUT_S = 5
 REQUEST_TIMEOUT_S = 20
 RETRY_S = 30
-"""For so long an operation is tried again; the last try may end REQUEST_TIMEOUT_S later."""
+"""How long an operation is retried. The last attempt may end `REQUEST_TIMEOUT_S` later."""
 BACKOFF_MAX_S = 2.0
 ATTEMPTS_MAX = 10
 
 _REGION = "us-east-1"
-"""What S3 clients take where no region is named, and stores that are not Amazon's do not mind."""
+"""The default region of S3 clients. Stores other than Amazon's accept it too."""
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
-# No empty part, no dots alone, none of the characters that S3 advises against or that would need escaping in URLs.
+# Forbid empty segments, `.` and `..`, and characters that S3 advises against or that URLs must escape.
 _PREFIX = re.compile(r"(?!\.{1,2}(?:/|$))[A-Za-z0-9._=-]+(?:/(?!\.{1,2}(?:/|$))[A-Za-z0-9._=-]+)*")
 
 
-def is_url(place: str) -> bool:
-    """Whether `place` is a URL and no directory."""
-    return "://" in place
+def is_url(location: str) -> bool:
+    """Return True if `location` is a URL rather than a directory."""
+    return "://" in location
 
 
 @dataclass(frozen=True, slots=True)
 class StoreAddress:
-    """A bucket, the prefix of a lake in it, and how to get there."""
+    """A bucket, the prefix of a lake in it, and the endpoint and credentials."""
 
     bucket: str
     prefix: str
@@ -63,15 +65,15 @@ class StoreAddress:
 
     @classmethod
     def of(cls, url: str, environment: Mapping[str, str]) -> StoreAddress:
-        """From `s3://bucket/prefix` and the variables of `environment`. StopError naming what is wrong."""
-        scheme, _, place = url.partition("://")
+        """Parse `s3://bucket/prefix` and the variables in `environment`. Raise StopError if any is invalid."""
+        scheme, _, location = url.partition("://")
         if scheme != "s3":
-            raise StopError(f"{quoted(url)} is no place for a lake; give a directory, or s3://bucket/prefix")
-        bucket, _, prefix = place.partition("/")
+            raise StopError(f"{quoted(url)} is not a valid lake location; give a directory, or s3://bucket/prefix")
+        bucket, _, prefix = location.partition("/")
         prefix = prefix.rstrip("/")
         if not _BUCKET.fullmatch(bucket):
             raise StopError(
-                f"{quoted(url)} has no name of a bucket (3 to 63 of a-z, 0-9, - and .) behind s3://; "
+                f"{quoted(url)} has no valid bucket name (3 to 63 of a-z, 0-9, - and .) after s3://; "
                 "keys and the endpoint are not part of it, they are variables: AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL"
             )
         if not _PREFIX.fullmatch(prefix) or len(prefix) > PREFIX_BYTES_MAX:
@@ -85,9 +87,9 @@ class StoreAddress:
 
         key, secret = variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")
         if (key is None) != (secret is None):
-            there, absent = ("ID", "SECRET") if secret is None else ("SECRET", "ID")
+            present, absent = ("ID", "SECRET") if secret is None else ("SECRET", "ID")
             names = {"ID": "AWS_ACCESS_KEY_ID", "SECRET": "AWS_SECRET_ACCESS_KEY"}
-            raise StopError(f"{names[there]} is set and {names[absent]} is not; set both, or none to use a role")
+            raise StopError(f"{names[present]} is set and {names[absent]} is not; set both, or none to use a role")
         return cls(
             bucket,
             prefix,
@@ -103,16 +105,16 @@ class StoreAddress:
 
     @property
     def server(self) -> str:
-        """For messages."""
+        """The server's name for use in messages."""
         return self.endpoint or f"Amazon S3 in {self.region}"
 
     @property
     def allows_http(self) -> bool:
-        """Whether the endpoint is one without TLS, which is taken as it is given."""
+        """Whether the user has configured an endpoint without TLS."""
         return self.endpoint is not None and self.endpoint.startswith("http://")
 
     def options(self) -> dict[str, str]:
-        """Bucket, endpoint, region and keys by the names that obstore and deltalake share."""
+        """Return the endpoint, region and credentials under the option names that obstore and deltalake share."""
         named = {
             "endpoint": self.endpoint,
             "region": self.region,
@@ -131,8 +133,8 @@ def _checked(endpoint: str | None) -> str | None:
         port = parts.port
     except ValueError:
         port = -1
-    whole = parts.scheme in ("http", "https") and parts.hostname and parts.path in ("", "/") and not parts.query
-    if not whole or port == -1 or parts.username is not None or parts.password is not None:
+    is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.path in ("", "/") and not parts.query
+    if not is_valid or port == -1 or parts.username is not None or parts.password is not None:
         raise StopError(
             f"AWS_ENDPOINT_URL is {quoted(endpoint)}; give it as https://host:port, or http:// without TLS, "
             "without keys and path"

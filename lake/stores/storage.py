@@ -1,14 +1,15 @@
-"""The lake's one seam to storage: a handful of verbs with stated durability. Here they are for a local directory, in
-`lake.stores.object_store` for an object store.
+"""The lake's only interface to storage, and its implementation for a local directory.
 
-The verb that everything rests on is `create`: a name appears with all its content or not at all, and among any number
-of concurrent creators exactly one succeeds. In a directory that is link(2) of a fully written, synced file; in an
-object store it is a conditional put.
+`lake.stores.object_store` implements it for object stores. Everything rests on `create()`: a name appears with its full
+content or not at all, and exactly one of several concurrent writers succeeds. In a directory this is link(2) of a fully
+written and synced file. In an object store it is a conditional put.
 
-**Delivery**: when `create` returns True, content and name survive power loss. When it returns False, somebody's file
-of that name exists, whose name may not be durable yet: `sync` its folder before acting on it. After `kill -9` inside
-`create`, the name is there whole or not at all; the temporary file may stay. Data files become durable with
-`sync_files`. **Bounds**: `read` refuses objects over `OBJECT_BYTES_MAX`; `list` holds one folder's names in memory.
+Guarantees: when `create()` returns True, the content and the name survive a power loss. When it returns False, another
+writer's file exists, but its name may not be durable yet: `sync()` the folder before acting on it. After `kill -9`
+inside `create()`, the file exists completely or not at all, and a temporary file may remain. Data files become durable
+with `sync_files()`.
+
+Limits: `read()` rejects objects over `OBJECT_BYTES_MAX`. `list()` holds one folder's names in memory.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from typing import TYPE_CHECKING, BinaryIO, Protocol
 from edgewater.errors import LimitError, RetryError, StopError, quoted
 from edgewater.limits import MIB
 from edgewater.system.crash_points import crash_point
-from lake.stores import paths as layout
+from lake.stores import paths
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
@@ -36,10 +37,12 @@ __all__ = ["LEFTOVER_S", "OBJECT_BYTES_MAX", "DirectoryStorage", "Storage", "ret
 
 OBJECT_BYTES_MAX = 1024 * MIB
 LEFTOVER_S = 3600.0
-"""A temporary file is written in one go, within seconds."""
+"""The age at which a temporary file counts as abandoned. Writing one takes only seconds."""
 
 _DELTA_TEMPORARY = re.compile(r".*#\d+|.*\.tmp")
-"""deltalake writes `NAME#1` (`#2` if that is there), then links or renames it; older ones `_commit_<id>.json.tmp`."""
+"""deltalake writes `NAME#1` (or `#2` if that exists) and then links or renames it. Older versions write
+`_commit_<id>.json.tmp`.
+"""
 
 _TURN_S = 0.25
 _TURN_PAUSE_S = (0.0005, 0.002)
@@ -47,29 +50,29 @@ _NO_TURNS_S = 5.0
 
 
 class Storage(Protocol):
-    """What the lake asks of storage; paths are relative to the lake."""
+    """The operations that a lake needs from its storage. Paths are relative to the lake."""
 
     def make_folders(self) -> None:
-        """Prepare a place for a new lake. StopError: it cannot hold one."""
+        """Prepare the location for a new lake. Raise StopError if it cannot hold one."""
         ...
 
     def create(self, path: str, content: bytes, point: str) -> bool:
-        """Publish `content` durably as `path`; False if `path` exists. `point` names the crash points passed.
+        """Atomically and durably create `path` with `content`. Return False if it exists already.
 
-        RetryError: not known whether it was created.
+        `point` is the prefix of the crash points. Raise RetryError if the outcome is unknown.
         """
         ...
 
     def read(self, path: str) -> bytes | None:
-        """The content, or None if there is no such object."""
+        """Return the content of `path`, or None if it does not exist."""
         ...
 
     def list(self, folder: str) -> list[str]:
-        """Names (not paths) in `folder`; none if it does not exist."""
+        """Return the names (not paths) in `folder`. A missing folder is empty."""
         ...
 
     def delete(self, path: str) -> None:
-        """Delete it, if it is there; not synced."""
+        """Delete `path` if it exists. The deletion is not synced."""
         ...
 
     def sync(self, folder: str) -> None:
@@ -77,51 +80,56 @@ class Storage(Protocol):
         ...
 
     def alone(self, folder: str) -> AbstractContextManager[None]:
-        """A context that one process at a time is in, for a folder that exists; who is killed in it is out of it.
+        """Lock the existing `folder` against other processes. The lock is released if its holder is killed.
 
-        RetryError: another one is in it.
+        Raise RetryError if another process holds it.
         """
         ...
 
     def turn(self, folder: str) -> AbstractContextManager[None]:
-        """A context to create a file in `folder` in: those who come at once queue instead of colliding.
+        """Return a context in which to create a file in `folder`, so that concurrent writers queue instead of
+        colliding.
 
-        Nothing may depend on being alone in it: who waits too long goes on.
+        This is only an optimization and gives no mutual exclusion: a writer that waits too long proceeds anyway.
         """
         ...
 
     def open_output(self, path: str) -> BinaryIO:
-        """A new data file for writing; durable only after `sync_files`."""
+        """Open a new data file for writing. It is durable only after `sync_files()`."""
         ...
 
-    def sync_files(self, paths: Iterable[str]) -> None:
+    def sync_files(self, file_paths: Iterable[str]) -> None:
         """Make closed data files and their names durable."""
         ...
 
     def size(self, path: str) -> int | None:
-        """Bytes of an object, or None if there is none."""
+        """Return the size of `path` in bytes, or None if it does not exist."""
         ...
 
     def leftovers(self) -> tuple[str, ...]:
-        """Temporary files that a killed process has left half done, here or within deltalake, `LEFTOVER_S` ago or
-        longer. They may be deleted."""
+        """Return the temporary files, ours or deltalake's, that killed processes left at least `LEFTOVER_S` ago.
+
+        They can be deleted.
+        """
         ...
 
     def clock_ahead_s(self) -> float:
-        """How many seconds the clock of this machine is ahead of the one that gives files here their time: that of the
-        store, or of the file server; a local disk has no other clock. RetryError."""
+        """Return how many seconds this machine's clock is ahead of the object store's or file server's.
+
+        A local disk has no clock of its own. Raise RetryError if the storage fails.
+        """
         ...
 
     def location(self, path: str) -> str:
-        """What other libraries (deltalake, DuckDB) call `path`."""
+        """Return the absolute path or URL by which deltalake and DuckDB open `path`."""
         ...
 
     def options(self) -> dict[str, str] | None:
-        """What deltalake needs to reach a `location`; None for files. With keys in it: not for messages."""
+        """Return deltalake's storage options, or None for local files. They contain credentials, so never log them."""
         ...
 
     def filesystem(self) -> FileSystem | None:
-        """How pyarrow reads a `location` (without its scheme); None when that is a file, which anybody can open."""
+        """Return the pyarrow file system that reads a `location()` without its scheme, or None for local files."""
         ...
 
 
@@ -145,7 +153,7 @@ _READ_AS_OTHERS = re.compile(r"\\|%[0-9A-Fa-f]{2}")
 
 
 class DirectoryStorage:
-    """A lake in a local directory; several processes of one machine may use it at once."""
+    """The storage of a lake in a local directory. Several processes on one machine may use it at once."""
 
     def __init__(self, root: str | Path) -> None:
         self._root = Path(os.path.abspath(root))
@@ -156,19 +164,20 @@ class DirectoryStorage:
         """Create the root and the fixed folders, durably."""
         if _READ_AS_OTHERS.search(self._prefix):
             raise StopError(
-                f"cannot make a lake in {self._root}: deltalake takes a backslash, or % before two digits, for others; "
+                f"cannot make a lake in {self._root}: deltalake misreads a backslash, or % before two hex digits; "
                 "choose a folder without them"
             )
         try:
-            for folder in ("", layout.TRANSACTIONS, layout.CHECKPOINTS, layout.STAGING, layout.STATES, layout.TABLES):
+            for folder in ("", paths.TRANSACTIONS, paths.CHECKPOINTS, paths.STAGING, paths.STATES, paths.TABLES):
                 self._make_folder(self._root / folder)
         except OSError as error:
             raise StopError(f"cannot make a lake in {self._root}: {error}") from error
 
     def _at(self, path: str) -> str:
-        """Where `path` is. Paths come out of records that others wrote, and what they name is read and deleted.
+        """Return the absolute form of `path`. Raise StopError if it points outside the lake.
 
-        StopError when that is outside of the lake."""
+        Paths come from records that other processes wrote, and the files that they name are read and deleted.
+        """
         if "/../" in f"/{path}/":
             raise StopError(f"the lake in {self._root} names {quoted(path)}, outside of itself; see who writes to it")
         return self._prefix + path
@@ -183,16 +192,17 @@ class DirectoryStorage:
         _sync_path(folder.parent)
 
     def create(self, path: str, content: bytes, point: str) -> bool:
-        # Each transaction comes here several times, so this, too, does without pathlib.
+        # Avoid pathlib for speed, because each transaction calls this several times.
         target = self._at(path)
-        staged = f"{self._prefix}{layout.STAGING}/{layout.new_id()}"
+        staged = f"{self._prefix}{paths.STAGING}/{paths.new_id()}"
         try:
             self._write_synced(staged, content)
             crash_point(f"{point}.before_link")
             try:
                 os.link(staged, target)
             except FileExistsError:
-                # A network file system may report this for a link it has just made: the two then are one file.
+                # A network file system may report this for a link that it has just created. Both names are then the
+                # same file.
                 return os.path.samefile(staged, target)
             crash_point(f"{point}.after_link")
             _sync_path(os.path.dirname(target))
@@ -201,7 +211,7 @@ class DirectoryStorage:
         except OSError as error:
             raise retry_of(error, f"writing {path}") from error
         finally:
-            # What cannot be deleted now is a leftover, and no reason to doubt what was created.
+            # A file that cannot be deleted now is only a leftover, and does not affect the outcome.
             with suppress(OSError):
                 os.unlink(staged)
 
@@ -214,11 +224,11 @@ class DirectoryStorage:
 
     def read(self, path: str) -> bytes | None:
         try:
-            # Each process reads each record of the log, so this does without pathlib, a buffer and `_disk`.
+            # Every process reads every log record, so avoid pathlib, buffering and a context manager for speed.
             with open(self._at(path), "rb", buffering=0) as file:
                 size = os.fstat(file.fileno()).st_size
                 if size > OBJECT_BYTES_MAX:
-                    raise LimitError(f"size of {path} in bytes", size, OBJECT_BYTES_MAX, "this is no file of a lake")
+                    raise LimitError(f"size of {path} in bytes", size, OBJECT_BYTES_MAX, "this is not a lake's file")
                 return file.read()
         except (FileNotFoundError, NotADirectoryError):
             return None
@@ -250,7 +260,7 @@ class DirectoryStorage:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             yield
         except BlockingIOError as error:
-            raise RetryError(f"another process mends {folder}; try again when it has ended") from error
+            raise RetryError(f"another process is repairing {folder}; try again when it has finished") from error
         except OSError as error:
             raise retry_of(error, f"locking {folder}") from error
         finally:
@@ -266,7 +276,7 @@ class DirectoryStorage:
         try:
             now_s = time.monotonic()
             until_s = now_s + _TURN_S
-            # Whoever has been stopped in its turn is waited for once, and not by each of many that come.
+            # If the lock's holder is paused, wait for it once and then bypass the queue for a while.
             while now_s >= self._no_turns_until_s and not _locked(descriptor):
                 time.sleep(random.uniform(*_TURN_PAUSE_S))
                 if time.monotonic() > until_s:
@@ -274,7 +284,7 @@ class DirectoryStorage:
                     break
             yield
         finally:
-            # Not by closing alone: a process that was forked meanwhile has it open too.
+            # Closing is not enough, because a process that was forked in the meantime shares the descriptor.
             fcntl.flock(descriptor, fcntl.LOCK_UN)
             os.close(descriptor)
 
@@ -289,10 +299,10 @@ class DirectoryStorage:
         except OSError as error:
             raise retry_of(error, f"writing {path}") from error
 
-    def sync_files(self, paths: Iterable[str]) -> None:
+    def sync_files(self, file_paths: Iterable[str]) -> None:
         folders: set[str] = set()
         try:
-            for path in paths:
+            for path in file_paths:
                 _sync_path(self._at(path))
                 folders.add(os.path.dirname(self._at(path)))
             for folder in sorted(folders):
@@ -307,11 +317,11 @@ class DirectoryStorage:
             return None
 
     def leftovers(self) -> tuple[str, ...]:
-        paths = [f"{layout.STAGING}/{name}" for name in self.list(layout.STAGING)]
-        for table in self.list(layout.TABLES):
-            log = f"{layout.table_folder(table)}/_delta_log"
-            paths += [f"{log}/{name}" for name in self.list(log) if _DELTA_TEMPORARY.fullmatch(name)]
-        return tuple(path for path in paths if self._age_s(path) > LEFTOVER_S)
+        file_paths = [f"{paths.STAGING}/{name}" for name in self.list(paths.STAGING)]
+        for table in self.list(paths.TABLES):
+            log = f"{paths.table_folder(table)}/_delta_log"
+            file_paths += [f"{log}/{name}" for name in self.list(log) if _DELTA_TEMPORARY.fullmatch(name)]
+        return tuple(path for path in file_paths if self._age_s(path) > LEFTOVER_S)
 
     def _age_s(self, path: str) -> float:
         try:
@@ -320,7 +330,7 @@ class DirectoryStorage:
             return 0.0
 
     def clock_ahead_s(self) -> float:
-        path = f"{layout.STAGING}/{layout.new_id()}"
+        path = f"{paths.STAGING}/{paths.new_id()}"
         try:
             with open(self._at(path), "xb") as file:
                 file.write(b"what time is it?")
@@ -335,28 +345,28 @@ class DirectoryStorage:
         return str(Path(self._at(path)))
 
     def options(self) -> None:
-        """Nothing."""
+        """Return None, because local files need no options."""
 
     def filesystem(self) -> None:
-        """Files are files."""
+        """Return None, because local files are opened directly."""
 
 
 @contextmanager
-def _disk(doing: str) -> Iterator[None]:
-    """RetryError for a disk that fails; what is not there, or not ours, is the caller's or a person's to judge."""
+def _disk(action: str) -> Iterator[None]:
+    """Turn disk failures into RetryError. Missing files and denied permissions are left to the caller."""
     try:
         yield
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         raise
     except OSError as error:
-        raise retry_of(error, doing) from error
+        raise retry_of(error, action) from error
 
 
-def retry_of(error: OSError, what: str) -> RetryError:
-    """The error to raise for a disk that refuses `what`."""
+def retry_of(error: OSError, action: str) -> RetryError:
+    """Return the RetryError for a disk error during `action`."""
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        # Without the file's name, which is new at each try: who waits tells a problem again when its text changes.
-        doing = what.rpartition("/")[0] or what
+        # Omit the file's name, which differs at each attempt: callers log a problem again whenever its text changes.
+        stable_action = action.rpartition("/")[0] or action
         where = f" in {os.path.dirname(error.filename)}" if error.filename else ""
-        return RetryError(f"{doing}: no space left{where}; free some space on the lake's disk")
-    return RetryError(f"{what} failed: {error}")
+        return RetryError(f"{stable_action}: no space left{where}; free some space on the lake's disk")
+    return RetryError(f"{action} failed: {error}")

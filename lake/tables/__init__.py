@@ -1,3 +1,5 @@
-"""The files of tables: `schema` and `aggregate` say what may be in them, `writer` and `staging` make Parquet files
-durable before anything names them, `delta` writes the Delta log.
+"""The files of the lake's tables.
+
+`schema` and `aggregate` define their content, `parquet_writer` and `staging` write durable Parquet files before a
+commit refers to them, and `delta` writes the Delta log.
 """

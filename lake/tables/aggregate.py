@@ -1,20 +1,23 @@
-"""Mergeable aggregates: partial results of a batch, and the SQL that folds partial rows into one row a group.
+"""Mergeable aggregates: compute partial rows from a batch, and build the SQL that merges them into one row per group.
 
-A step appends one partial row per group and micro-batch; reading folds them, so late data is always right. How a
-column folds is a word kept with the column (`edgewater.fold` in its metadata), which this module turns into SQL:
+A step appends one partial row per group and micro-batch. Queries merge them, so late data is always included. Each
+column's merge rule is stored in its metadata as `edgewater.fold`:
 
     key                 part of the group
     sum, min, max       of the partial values; nulls are ignored
     mean(n)             mean of partial means weighted by the counts in column n
     m2(n, mean)         sum of squared deviations: the partial ones plus n_i (mean_i - mean)^2 each; Chan,
                         Golub and LeVeque (1979) for any number of parts; variance is m2 / (count - 1)
-    first(a, b ...)     the value whose (a, b ...) orders first;  last(a, b ...)  orders last
+    first(a, b ...)     the value whose (a, b ...) sorts first;  last(a, b ...)  sorts last
 
-NaN is counted apart and is in no sum, mean, minimum or maximum. Infinities are values: sums and means of them follow
-IEEE 754, m2 of a group with one is NaN. Sums agree with any other order of adding within rounding.
+NaN is counted separately and excluded from sums, means, minima and maxima. Infinities are ordinary values: sums and
+means follow IEEE 754, and the m2 of a group that has one is NaN.
 
-**Delivery**: pure; the same rows give the same partials, whatever the batches. **Bounds**: one pass over the rows
-plus one sort of those that did not come in order; memory is a few arrays of the batch's length."""
+Guarantees: the result does not depend on how rows are split into batches, except for rounding in sums.
+
+Limits: the cost is one pass over the rows, plus a sort if they are out of order. Memory holds a few arrays of the
+batch's length.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ import pyarrow as pa
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quoted
 from lake.tables.schema import READINGS_1M
-from lake.tables.sql_quoting import identifier as _name
+from lake.tables.sql_quoting import identifier
 from lake.transaction_log.records import Column
 
 __all__ = ["fold_sql", "is_mergeable", "partials_from"]
@@ -39,9 +42,11 @@ _FOLD = re.compile(r"(key|sum|min|max|mean|m2|first|last)(?:\(([a-z0-9_]+(?:, [a
 
 
 def partials_from(readings: pa.Table) -> pa.Table:
-    """Partial rows (`schema.READINGS_1M`) of `readings`, one for each device, name and minute with a non-null value.
+    """Aggregate `readings` into partial rows (`schema.READINGS_1M`), one per device, name and minute with a non-null
+    value.
 
-    Rows with a mark of an unset clock are left out: they would be in a wrong minute for good."""
+    Rows that are marked with an unset clock are skipped, because they would stay in the wrong minute forever.
+    """
     if "unset_clock" in readings.column_names and readings["unset_clock"].null_count < readings.num_rows:
         readings = readings.filter(pc.is_null(readings["unset_clock"]))
     # Arrow cannot group by a column whose chunks have different dictionaries.
@@ -87,9 +92,9 @@ def partials_from(readings: pa.Table) -> pa.Table:
 
 
 def _minute(ts: pa.ChunkedArray) -> pa.ChunkedArray:
-    """The beginning of each timestamp's minute: ten times faster on integers than by `floor_temporal`."""
+    """Round timestamps down to the minute. Integer arithmetic is ten times faster than `floor_temporal`."""
     microseconds = ts.cast(pa.int64())
-    # Division of integers truncates towards zero; minutes before 1970 must go down, but not below 64 bits.
+    # Integer division truncates towards zero. Times before 1970 must round down instead, without overflowing 64 bits.
     least = pc.max_element_wise(microseconds, _INT64_MIN + _MINUTE_US - 1, skip_nulls=False)
     lowered = pc.subtract(least, _MINUTE_US - 1)
     shifted = pc.if_else(pc.less(microseconds, 0), lowered, microseconds)
@@ -97,9 +102,9 @@ def _minute(ts: pa.ChunkedArray) -> pa.ChunkedArray:
 
 
 def _ends(rows: pa.Table, indices: pa.Array, end: str) -> dict[str, pa.ChunkedArray]:
-    """The readings at `indices`, as the columns of the first or last reading of each group."""
-    taken = rows.select([*_ORDER, "value"]).take(indices)
-    return {**{f"{end}_{name}": taken[name] for name in _ORDER}, end: taken["value"]}
+    """Return the readings at `indices` as the columns for each group's `end`, which is "first" or "last"."""
+    selected = rows.select([*_ORDER, "value"]).take(indices)
+    return {**{f"{end}_{name}": selected[name] for name in _ORDER}, end: selected["value"]}
 
 
 def _plain(column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray:
@@ -107,18 +112,19 @@ def _plain(column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray:
 
 
 def is_mergeable(columns: Iterable[Column]) -> bool:
-    """Whether a table of `columns` holds partial rows."""
+    """Return True if a table with `columns` holds partial rows."""
     return any(column.fold for column in columns)
 
 
 def fold_sql(columns: Iterable[Column], source: str) -> str:
-    """A SELECT that folds the partial rows of relation `source` into one row a group. RejectError: unknown way to
-    fold.
+    """Return a SELECT that merges the partial rows of `source` into one row per group.
+
+    Raise RejectError for an unknown merge rule.
     """
     columns = list(columns)
     keys = [column.name for column in columns if column.fold == "key"]
-    selected = ", ".join(f"{_expression(column)} AS {_name(column.name)}" for column in columns)
-    grouped = f" GROUP BY {', '.join(map(_name, keys))}" if keys else ""
+    selected = ", ".join(f"{_expression(column)} AS {identifier(column.name)}" for column in columns)
+    grouped = f" GROUP BY {', '.join(map(identifier, keys))}" if keys else ""
     return f"SELECT {selected} FROM {source}{grouped}"  # noqa: S608 - names are quoted
 
 
@@ -129,25 +135,25 @@ def _expression(column: Column) -> str:
             f"column {quoted(column.name)} folds by {quoted(column.fold)}, which this Edgewater does not know; "
             "upgrade it, or read the table's _partials"
         )
-    way, name = match[1], _name(column.name)
-    arguments = [_name(argument) for argument in (match[2] or "").split(", ") if argument]
-    if way == "key":
+    rule, name = match[1], identifier(column.name)
+    arguments = [identifier(argument) for argument in (match[2] or "").split(", ") if argument]
+    if rule == "key":
         return name
-    if way == "sum":
+    if rule == "sum":
         return f"sum({name})::BIGINT" if column.type == "long" else f"sum({name})"
-    if way in ("min", "max"):
-        return f"{way}({name})"
-    if way == "mean":
+    if rule in ("min", "max"):
+        return f"{rule}({name})"
+    if rule == "mean":
         (count,) = arguments
         return _mean_sql(name, count)
-    if way == "m2":
+    if rule == "m2":
         count, mean = arguments
-        # The list holds one entry a partial row of the group, and is not built where m2 is not asked for.
+        # The list has one entry per partial row of the group. DuckDB builds it only if the query uses m2.
         parts = f"list({{'n': {count}, 'mean': {mean}, 'm2': {name}}})"
         deviations = f"lambda part: part.m2 + part.n * (part.mean - {_mean_sql(mean, count)}) ** 2"
         return f"list_sum(list_transform({parts}, {deviations}))"
     order = f"({', '.join(arguments)})"
-    return f"arg_{'min' if way == 'first' else 'max'}({name}, {order})"
+    return f"arg_{'min' if rule == 'first' else 'max'}({name}, {order})"
 
 
 def _mean_sql(mean: str, count: str) -> str:

@@ -1,4 +1,4 @@
-"""What the columns of the known tables mean, for people who look at a schema."""
+"""Descriptions of the built-in tables' columns, which are shown to users with a table's schema."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ __all__ = ["meaning"]
 
 _PROVENANCE = {
     "device": "the device that measured it",
-    "epoch": "the opening of the device's spool in which it was accepted",
+    "epoch": "the producer session (one opening of the device's spool) that accepted it",
     "seq": "number of its batch in the epoch: 1, 2, 3 ...",
-    "row": "its place in the batch, from 0",
+    "row": "its position in the batch, from 0",
     "function": "the function on the device that returned it",
     "function_version": "digest of that function's code",
-    "received_at": "when the log took the batch, by the log's clock",
+    "received_at": "when the message log received the batch, by its own clock",
     "trace": "trace id and span id, where there is one",
-    "unset_clock": "null, or the device's clock was not set and ts is what it said",
+    "unset_clock": "null, or the device's clock was not set and ts is its uncorrected time",
 }
 _TABLES = {
     "readings": {
@@ -30,8 +30,8 @@ _TABLES = {
         "minute": "beginning of the minute, by the device's clock",
         "device": "the device that measured",
         "name": "what was measured",
-        "count": "how many values that are neither null nor NaN",
-        "nan_count": "how many values that are NaN",
+        "count": "number of values that are neither null nor NaN",
+        "nan_count": "number of values that are NaN",
         "sum": "sum of the values",
         "min": "the lowest value",
         "max": "the highest value",
@@ -41,43 +41,46 @@ _TABLES = {
         "last": "the last value of the minute",
     },
     "dead_letters": {
-        "payload": "what could not land, as it came",
-        "reason": "why",
-        "topic": "the log's or MQTT topic it was in, or its place on the device, as file.csv:17",
+        "payload": "the rejected message, as it arrived",
+        "reason": "why it was rejected",
+        "topic": "its Kafka or MQTT topic, or its location on the device, such as file.csv:17",
         "partition": "partition of the log",
         "offset": "offset in the partition",
-        "device": "the device that sent it, where that can be told",
-        "epoch": "the opening of the device's spool, where that can be told",
-        "seq": "number of its batch in the epoch, where that can be told",
-        "received_at": "when the log took it",
-        "job": "the job that put it aside; null where none did",
+        "device": "the device that sent it, if known",
+        "epoch": "the device's producer session, if known",
+        "seq": "number of its batch in the epoch, if known",
+        "received_at": "when the message log received it",
+        "job": "the job that rejected it, or null",
     },
     "skipped": {
-        "device": "the device whose rows will never come",
-        "epoch": "the opening of the device's spool",
-        "seq_first": "the first batch that will never come",
-        "seq_last": "the last batch that will never come",
-        "stream": "the stream of the rows; null where nobody knows",
-        "rows": "how many rows; null where nobody knows",
+        "device": "the device whose rows will never arrive",
+        "epoch": "the producer session (one opening of the device's spool)",
+        "seq_first": "the first batch that will never arrive",
+        "seq_last": "the last batch that will never arrive",
+        "stream": "the stream of the rows; null if unknown",
+        "rows": "number of rows; null if unknown",
         "reason": "dropped (a full spool's policy), damaged (on the device's disk) or lost",
-        "received_at": "when the log took the device's word for it",
+        "received_at": "when the message log received the device's gap record",
     },
     "clock_corrections": {
         "ts": "when the device's clock was set",
-        "clock": "unset_clock of the rows that this is about",
+        "clock": "unset_clock of the rows to correct",
         "shift_us": "microseconds to be added to their ts",
     },
 }
 
 
 def meaning(table: str, column: str, landed: bool = False) -> str:
-    """What `column` of `table` means, empty where only its job knows; `landed`: its rows are as devices sent them."""
-    known = _TABLES.get(table, {})
-    if column in known:
-        return known[column]
+    """Return the description of a column, or an empty string for a column that a job defines.
+
+    `landed` means that the table stores a stream as devices sent it, and so has the provenance columns.
+    """
+    descriptions = _TABLES.get(table, {})
+    if column in descriptions:
+        return descriptions[column]
     if table == "readings_1m" and column.startswith(("first_", "last_")):
         end, _, part = column.partition("_")
-        return f"{part} of the {end} value: what orders it"
+        return f"{part} of the {end} value, part of its sort key"
     if landed and column == "ts":
-        return "when it was, by the device's clock"
+        return "when it happened, by the device's clock"
     return _PROVENANCE.get(column, "") if landed else ""

@@ -54,7 +54,7 @@ def _is_bounded(name: str, stats: Mapping[str, Any]) -> bool:
 
 
 def bounded_in_file_list(columns: Iterable[str], files: pa.Table) -> tuple[str, ...]:
-    """Return the `columns` that a table with `files` (as from `delta.files_at`) can list."""
+    """Return the `columns` that a table with `files` (as from `delta.read_file_list()`) can list."""
 
     def is_bounded(name: str) -> bool:
         low, high, nulls = f"min.{name}", f"max.{name}", f"null_count.{name}"

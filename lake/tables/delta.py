@@ -1,22 +1,28 @@
-"""The only module that speaks to deltalake: decided changes into each table's Delta log, and back to file lists.
+"""Write committed changes to each table's Delta log, and read file lists. This is the only module that imports
+deltalake.
 
-Facts about deltalake 1.6.6 that shape this module: it takes an application transaction of any number from a fresh
-handle, so the number is compared first and committed on the same handle, where a concurrent commit of the same
-application is refused; it takes files that are missing and schemas that differ, so both are checked before staging;
-it syncs nothing, so the log's files are synced here; a handle that is kept gets slower with every commit, so it is
-opened anew at each checkpoint; and a commit takes it 10 ms of CPU or more. So the version after one that is known here,
-and that the last snapshot has, is created without it: created only if absent, it can follow no other. Where it exists
-already, and whenever anything else is new, deltalake looks.
+These properties of deltalake 1.6.6 shape the module:
 
-Tables are not partitioned (docs/adr/0005-lake-tables.md).
+- A fresh handle accepts an application transaction with any number. So the number is compared first and committed on
+  the same handle, which rejects a concurrent commit of the same application.
+- It accepts missing files and mismatched schemas, so both are checked before staging.
+- It syncs nothing, so the Delta log's files are synced here.
+- A handle gets slower with every commit, so it is reopened at each checkpoint.
+- A commit costs 10 ms of CPU or more. So if the previous version is cached here and is in the latest snapshot, the next
+  version's file is written directly. It is created only if absent, so it cannot follow any other version. If it exists
+  already, or anything but files changes, deltalake is used.
 
-A wider type and the files that have it are one Delta commit, as Spark's `overwriteSchema` makes it.
+Tables are not partitioned (docs/adr/0005-lake-tables.md). A wider type and its rewritten files form one Delta commit,
+as with Spark's `overwriteSchema`.
 
-**Delivery**: `commit` may be repeated and interrupted anywhere: each transaction enters a table's log once, since the
-log itself keeps the last transaction number of the lake. What it returns is durable. Delta checkpoints are synced
-before log files are removed. **Bounds**: one Delta commit per table and call, whatever the number of decisions;
-`RETRIES_MAX` tries against others; a Delta checkpoint every `COMMITS_BETWEEN_CHECKPOINTS` commits, in an object store
-every `COMMITS_BETWEEN_CHECKPOINTS_REMOTE`; with each, `_CLEANED_MAX` old files of the log a commit are removed."""
+Guarantees: `commit()` can be repeated and interrupted anywhere. Each transaction enters a Delta log exactly once,
+because that log stores the lake's last transaction number. The returned version is durable. Delta checkpoints are
+synced before old log files are deleted.
+
+Limits: each call makes one Delta commit for all its changes, and retries conflicts `RETRIES_MAX` times. A Delta
+checkpoint is written every `COMMITS_BETWEEN_CHECKPOINTS` commits (`COMMITS_BETWEEN_CHECKPOINTS_REMOTE` in an object
+store). Each checkpoint deletes at most `_DELETIONS_PER_COMMIT_MAX` old log files per commit.
+"""
 
 from __future__ import annotations
 
@@ -55,17 +61,17 @@ __all__ = [
 
 COMMITS_BETWEEN_CHECKPOINTS = 50
 COMMITS_BETWEEN_CHECKPOINTS_REMOTE = 10
-"""In an object store, where a commit reads each file of the log since the last checkpoint anew, twice or thrice."""
+"""The interval in an object store, where a commit reads every log file since the last checkpoint two or three times."""
 RETRIES_MAX = 20
 
 _LOG_KEPT_BEYOND_SNAPSHOTS_S = 600
 _CLEANED_MAX = 4
-"""Who publishes waits for it, and after a busy hour thousands may go at once."""
+"""Deletions are limited because the publisher waits for them, and thousands of files may expire after a busy hour."""
 _NO_HOOKS = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)
 
 
 def net_changes(changes: Sequence[Change]) -> tuple[list[File], list[RemovedFile]]:
-    """What remains to be done of `changes`, in order: a file added by one and removed by a later one is in neither."""
+    """Return the net additions and removals of `changes`. A file that is added and later removed is in neither."""
     adds: dict[str, File] = {}
     removes: dict[str, RemovedFile] = {}
     for change in changes:
@@ -78,8 +84,7 @@ def net_changes(changes: Sequence[Change]) -> tuple[list[File], list[RemovedFile
 
 @dataclass(frozen=True, slots=True)
 class _Known:
-    """A version of the table: the lake's transaction number in it, the columns that it has all of, and those by
-    which readers skip its files."""
+    """A Delta version with the lake's transaction number in it, its columns, and its columns for data skipping."""
 
     version: int
     transaction: int
@@ -88,14 +93,14 @@ class _Known:
 
 
 def _moved(changes: Sequence[Change]) -> set[str]:
-    """The paths whose rows only change their place: whoever streams the table's changes must not see them as new."""
+    """Return the paths whose rows only move between files. Readers that stream the table must not see them as new."""
     moving = [change for change in changes if not change.data_change]
     added = {file.path for change in moving for file in change.adds}
     return added | {file.path for change in moving for file in change.removes}
 
 
 class DeltaLog:
-    """The Delta log of one table of a lake, as its applier sees it. Not thread-safe."""
+    """The leader's writer for the Delta log of one table. It is not thread-safe."""
 
     def __init__(self, storage: Storage, folder: str, lake_id: str, snapshots_kept_s: int) -> None:
         self._folder = folder
@@ -106,7 +111,7 @@ class DeltaLog:
         self._log_kept_s = snapshots_kept_s + _LOG_KEPT_BEYOND_SNAPSHOTS_S
         self._configuration: dict[str, str | None] = {
             "delta.logRetentionDuration": f"interval {self._log_kept_s} seconds",
-            # How long checkpoints remember removed files; by default a week of them.
+            # How long checkpoints remember removed files. The default is a week.
             "delta.deletedFileRetentionDuration": f"interval {self._log_kept_s} seconds",
             "delta.checkpointInterval": str(self._commits_between_checkpoints()),
             "delta.enableExpiredLogCleanup": "false",
@@ -118,19 +123,21 @@ class DeltaLog:
         self._checkpointed = 0
 
     def commit(self, schema: tuple[Column, ...], changes: dict[int, Change], through: int, at_ms: int) -> int:
-        """Commit those of `changes` (transaction number -> change) that the table has not; the table's version then.
+        """Commit the `changes` (by transaction number) that the table lacks, and return the table's version.
 
-        `through` is the last transaction of the group, for all tables the same; `at_ms` the time of it. RetryError
-        when it cannot be done now."""
-        known, self._known = self._known if self.follows(schema) else None, None
-        if known is not None and self._continue(known, changes, through, at_ms):
-            return known.version + 1
+        `through` is the last transaction of the round, which is the same for all tables, and `at_ms` is its time. Raise
+        RetryError on a temporary failure.
+        """
+        cached = self._known if self.follows(schema) else None
+        self._known = None
+        if cached is not None and self._continue(cached, changes, through, at_ms):
+            return cached.version + 1
         for _ in range(RETRIES_MAX):
             try:
                 table = self._opened(schema, changes)
                 skipping = self._update_skipping(table, schema, self._missing(table, changes))
                 widened = self._with_columns(table, schema, self._missing(table, changes))
-                # Asked again, since adding columns may have shown what another process has committed.
+                # Check again, because adding columns may have revealed another process's commit.
                 missing = self._missing(table, changes)
                 if widened or any(change.adds or change.removes for change in missing):
                     crash_point("lake.apply.before_commit")
@@ -142,86 +149,96 @@ class DeltaLog:
                 if self._is_plain(table):
                     self._known = _Known(version, table.transaction_version(self._application) or 0, schema, skipping)
             except CommitFailedError:
-                self._table = None  # somebody else applied, or changed the table: look again
+                self._table = None  # Another process applied the changes or altered the table, so reload it.
             except (DeltaError, OSError) as error:
                 self._table = None
                 raise RetryError(f"Delta log of {self._folder}: {reason(error)}") from error
             else:
                 return version
-        raise RetryError(f"Delta log of {self._folder}: others commit all the time ({RETRIES_MAX} tries)")
+        raise RetryError(f"Delta log of {self._folder}: too many concurrent commits ({RETRIES_MAX} tries)")
 
     def _missing(self, table: DeltaTable, changes: dict[int, Change]) -> list[Change]:
-        """Those of `changes` that the table, as this handle knows it, has not."""
+        """Return the `changes` that the table lacks, according to the handle `table`."""
         present = table.transaction_version(self._application) or 0
         return [change for number, change in sorted(changes.items()) if number > present]
 
     def follows(self, schema: tuple[Column, ...]) -> bool:
-        """Whether `commit` will take a few milliseconds, unless somebody else was there.
+        """Return True if `commit()` can bypass deltalake, which takes a few milliseconds unless another process
+        interferes.
 
-        Only after a version that the last snapshot has: others would have published theirs before they cleaned the log
-        behind them, and a name that is free since it was cleaned away is not the next one."""
-        known = self._known
-        return known is not None and known.version == self._published and known.schema == schema
+        The cached version must be the one in the latest snapshot. Other processes publish their versions before they
+        delete old log files, so this ensures that a free file name is the next version and not one that was deleted.
+        """
+        cached = self._known
+        return cached is not None and cached.version == self._published and cached.schema == schema
 
-    def _continue(self, known: _Known, changes: dict[int, Change], through: int, at_ms: int) -> bool:
-        """Whether the version after `known` is there now, durable, with `changes`; if not, deltalake has to look."""
-        missing = [change for number, change in sorted(changes.items()) if number > known.transaction]
+    def _continue(self, cached: _Known, changes: dict[int, Change], through: int, at_ms: int) -> bool:
+        """Durably write the version after `cached` without deltalake.
+
+        Return False if deltalake has to be used instead.
+        """
+        missing = [change for number, change in sorted(changes.items()) if number > cached.transaction]
         if not any(change.adds or change.removes for change in missing):
             return False
         adds, removes = net_changes(missing)
-        if data_skipping.bounded_in_files(known.skipping, adds) != known.skipping:
+        if data_skipping.bounded_in_files(cached.skipping, adds) != cached.skipping:
             return False
         crash_point("lake.apply.before_commit")
         created = self._storage.create(
-            self._log_path(known.version + 1),
+            self._log_path(cached.version + 1),
             version_content(
                 adds, removes, _moved(missing), application=self._application, through=through, at_ms=at_ms
             ),
             "lake.version",
         )
         crash_point("lake.apply.after_commit")
-        self._table = None  # it would have to catch up with all that is written past it
+        self._table = None  # The handle would have to catch up with every version written directly.
         if created:
-            self._known = _Known(known.version + 1, through, known.schema, known.skipping)
-            self._synced = known.version + 1
+            self._known = _Known(cached.version + 1, through, cached.schema, cached.skipping)
+            self._synced = cached.version + 1
         return created
 
     def _is_plain(self, table: DeltaTable) -> bool:
-        """Whether a version needs nothing but its files: nobody has turned on a feature of Delta for the table."""
+        """Return True if no Delta feature is enabled, so that a version needs only its file actions."""
         protocol = table.protocol()
-        is_first = (protocol.min_reader_version, protocol.min_writer_version) == (1, 2)
-        return is_first and set(table.metadata().configuration) <= {*self._configuration, data_skipping.PROPERTY}
+        is_base_protocol = (protocol.min_reader_version, protocol.min_writer_version) == (1, 2)
+        return is_base_protocol and set(table.metadata().configuration) <= {
+            *self._configuration,
+            data_skipping.PROPERTY,
+        }
 
     def start_from(self, version: int) -> None:
-        """Before each commit: everything up to `version` (-1: nothing) is published, so durable and whole.
+        """Prepare for a commit, given that everything up to `version` (-1 for nothing) is published, and so durable.
 
-        After it power loss may have left a file of the log cut short, or none before a whole one. From there on the
-        log is removed, the last file first: its decisions are applied again. RetryError: another process does that, or
-        has gone on.
+        A power loss may have truncated or lost a later file of the Delta log. That file and all after it are deleted,
+        newest first, and their commits are applied again. Raise RetryError if another process is doing this, or has
+        advanced further.
         """
         self._published = version
         if self._synced >= 0 or self._table is not None:
-            self._synced = max(self._synced, version)  # others' files may be cleaned away by now
+            self._synced = max(self._synced, version)  # Other processes' files may have been deleted by now.
             return
         if self._broken(version):
             with self._storage.alone(f"{self._folder}/_delta_log"):
-                # Looked at again, since the one who was here before us may have removed it, and others committed.
+                # Check again under the lock: another process may have repaired the log, and others may have committed
+                # since.
                 for number in self._broken(version):
                     self._storage.delete(self._log_path(number))
         self._synced = version
 
     def _broken(self, version: int) -> list[int]:
-        """The versions after `version` from the first on that is missing or cut short, the last one first.
+        """Return the versions after `version` from the first missing or truncated one on, newest first.
 
-        RetryError: that is cleaned away, since `version` is not what is published any more."""
+        Raise RetryError if the file is missing because of cleanup, which means that `version` is outdated.
+        """
         log = f"{self._folder}/_delta_log"
         last = max(numbers_in(self._storage.list(log)), default=version)
         for number in range(version + 1, last + 1):
             content = self._storage.read(self._log_path(number))
-            # Looked for after that, since a checkpoint is there before what it replaces goes. Its name is enough: only
-            # what was published gets one.
+            # List the checkpoints after reading, because a checkpoint exists before the files that it replaces are
+            # deleted. Its name is enough, since only published versions get a checkpoint.
             if content is None and number <= max(checkpoints_in(self._storage.list(log)), default=-1):
-                raise RetryError(f"others have gone on with {self._folder} while this process stood still; try again")
+                raise RetryError(f"other processes advanced {self._folder} while this one was paused; try again")
             if content is None or not _is_whole(content):
                 return list(range(last, number - 1, -1))
         return []
@@ -230,7 +247,9 @@ class DeltaLog:
         return f"{self._folder}/_delta_log/{version:020d}.json"
 
     def _opened(self, schema: tuple[Column, ...], changes: dict[int, Change]) -> DeltaTable:
-        """The table at its last version; made with `schema`, for the files of `changes`, if there is none."""
+        """Return the table at its latest version. If it does not exist, create it with `schema` for the files of
+        `changes`.
+        """
         table = self._table
         if table is not None:
             table.update_incremental()
@@ -268,26 +287,25 @@ class DeltaLog:
         return columns
 
     def _with_columns(self, table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[Change]) -> bool:
-        """Add the columns of `schema` that the table has not; but when it also has some in a narrower type, leave that
-        to the commit of `missing`, which then must remove every file: whether it is so.
+        """Add the columns of `schema` that the table lacks. Return True if types must be widened instead.
 
-        Adding is a commit of its own: if nothing follows it, the next to apply finds the columns there, and nobody
-        misses them.
+        Widening is left to the commit of `missing`, which must remove every file. Adding columns is a separate Delta
+        commit, which is harmless if nothing follows it: the next leader finds the columns already there.
         """
-        wanted = {field.name: field for field in DeltaSchema.from_arrow(arrow_schema(schema)).fields}
+        desired = {field.name: field for field in DeltaSchema.from_arrow(arrow_schema(schema)).fields}
         present = {field.name: field for field in table.schema().fields}
-        changed = [name for name in wanted if name in present and wanted[name].type != present[name].type]
+        changed = [name for name in desired if name in present and desired[name].type != present[name].type]
         if changed:
             _, removes = net_changes(missing)
             live = pa.table(table.get_add_actions())["path"].to_pylist()
-            widening = all(_widens(present[name].type, wanted[name].type) for name in changed)
+            widening = all(_widens(present[name].type, desired[name].type) for name in changed)
             if not widening or {file.path for file in removes} != set(live):
                 raise StopError(
                     f"{self._folder} has columns {', '.join(changed)} in another type than the lake's log says; "
                     "upgrade Edgewater wherever it uses this lake"
                 )
             return True
-        if absent := [field for name, field in wanted.items() if name not in present]:
+        if absent := [field for name, field in desired.items() if name not in present]:
             crash_point("lake.apply.before_columns")
             table.alter.add_columns(absent, post_commithook_properties=_NO_HOOKS)
             crash_point("lake.apply.after_columns")
@@ -302,7 +320,9 @@ class DeltaLog:
         at_ms: int,
         widened: tuple[Column, ...] | None,
     ) -> None:
-        """`widened`: the columns that the table gets in the same version, for which deltalake removes every file."""
+        """Commit through deltalake. If `widened` is given, the same version sets these columns and removes every old
+        file.
+        """
         adds, removes = net_changes(changes)
         moved = _moved(changes)
         actions: list[AddAction | RemoveAction] = [
@@ -322,25 +342,25 @@ class DeltaLog:
         )
 
     def _sync(self, version: int) -> None:
-        """Make the log's files up to `version` durable."""
+        """Make the Delta log's files up to `version` durable."""
         if version > self._synced:
             self._storage.sync_files([self._log_path(number) for number in range(self._synced + 1, version + 1)])
-            # The folder _delta_log itself, and the table's: both are new with the first commit.
+            # The first commit creates `_delta_log` and the table's folder, so their names must be synced too.
             if self._synced < 0:
                 self._storage.sync(self._folder)
                 self._storage.sync(TABLES)
             self._synced = version
 
     def checkpoint_if_due(self) -> bool:
-        """Write a Delta checkpoint and remove old log files, if enough commits came since the last; whether it did.
+        """Write a Delta checkpoint and delete old log files, if enough commits were made since the last.
 
-        RetryError: storage.
+        Return True if it did. Raise RetryError if the storage fails.
         """
-        between = self._commits_between_checkpoints()
-        if self._synced - self._checkpointed < between:
+        interval = self._commits_between_checkpoints()
+        if self._synced - self._checkpointed < interval:
             return False
         self._checkpointed = self._last_checkpoint()
-        if self._synced - self._checkpointed < between:
+        if self._synced - self._checkpointed < interval:
             return False
         try:
             if self._options is None:
@@ -353,7 +373,7 @@ class DeltaLog:
             self._checkpointed = self._synced
             crash_point("lake.delta_checkpoint.before_clean")
             old = expired(written_ns(self._storage, log), self._synced, self._log_kept_s)
-            for name in old[: _CLEANED_MAX * between]:
+            for name in old[: _CLEANED_MAX * interval]:
                 self._storage.delete(f"{log}/{name}")
         except (DeltaError, OSError) as error:
             raise RetryError(f"Delta checkpoint of {self._folder}: {reason(error)}") from error
@@ -362,7 +382,7 @@ class DeltaLog:
         return True
 
     def _write_checkpoint(self, location: str) -> None:
-        # A fresh handle: the kept one has become slow, and may hold more than the synced version.
+        # Use a fresh handle: the cached one has become slow, and may be ahead of the synced version.
         DeltaTable(location, version=self._synced, storage_options=self._options).create_checkpoint()
 
     def _commits_between_checkpoints(self) -> int:
@@ -373,20 +393,18 @@ class DeltaLog:
         try:
             return int(json.loads(content)["version"]) if content else 0
         except (ValueError, KeyError, TypeError):
-            return 0  # cut short by power loss: Delta readers ignore it, and the next checkpoint replaces it
+            return 0  # A power loss truncated it. Delta readers ignore it, and the next checkpoint replaces it.
 
 
 def _widens(narrower: Any, wider: Any) -> bool:
-    """Whether one Delta type becomes another without leaving values behind."""
+    """Return True if the Delta type `narrower` may be widened to `wider`."""
     names = str(getattr(narrower, "type", "")), str(getattr(wider, "type", ""))
-    one, other = (Column("", name) for name in names)
-    return merged_schema((one,), (other,)) == (other,)
+    old, new = (Column("", name) for name in names)
+    return merged_schema((old,), (new,)) == (new,)
 
 
 def _is_whole(content: bytes) -> bool:
-    """Whether a file of a Delta log is what it was when it was written: lines of JSON, without a newline after the
-    last.
-    """
+    """Return True if a Delta log file is not truncated: it has lines of JSON, and no newline after the last."""
     try:
         lines = [json.loads(line) for line in content.splitlines()]
     except ValueError:
@@ -395,17 +413,19 @@ def _is_whole(content: bytes) -> bool:
 
 
 def files_at(storage: Storage, folder: str, version: int) -> pa.Table:
-    """The files of a table's version: column `path` (within the table), and `min.<column>`, `max.<column>` where known.
+    """Return a row for each file in a table's version, with the table's properties in the schema's metadata.
 
-    The schema's metadata holds the table's properties.
+    The columns include `path` (within the table), and `min.<column>` and `max.<column>` where they are known.
 
-    RejectError when the version is not there any more. RetryError, StopError from storage.
+    Raises:
+        RejectError: The version no longer exists.
+        RetryError, StopError: The storage failed.
     """
     try:
         table = DeltaTable(storage.location(folder), version=version, storage_options=storage.options())
         actions: Any = table.get_add_actions(flatten=True)
     except (DeltaError, OSError) as error:
-        storage.size(IDENTITY)  # a store that does not answer at all says so here
+        storage.size(IDENTITY)  # If the store is unreachable, this raises the right error.
         raise RejectError(
             f"version {version} of {folder} cannot be read any more ({reason(error)}); take a newer snapshot"
         ) from error
@@ -413,5 +433,5 @@ def files_at(storage: Storage, folder: str, version: int) -> pa.Table:
 
 
 def has_skipping_columns(files: pa.Table) -> bool:
-    """Return True if the table that `files_at` returned `files` for lists its columns for `data_skipping`."""
+    """Return True if the table of `files` (from `read_file_list()`) lists its columns for `data_skipping`."""
     return data_skipping.PROPERTY.encode() in (files.schema.metadata or {})

@@ -1,11 +1,11 @@
-"""A Delta checkpoint of a table in a directory, which appears whole and durable or not at all.
+"""Write a Delta checkpoint in a local directory atomically and durably.
 
-deltalake writes one without syncing it: after a loss of power in that moment its name may be there and its content not,
-and nobody can read the table any more. So it is made beside the lake, over links to the versions' files, and published
-as everything else is.
+deltalake does not sync its checkpoints. After a power loss, the name could exist without its content, which makes the
+table unreadable. So the checkpoint is built in a temporary folder, over symbolic links to the log's files, and then
+published with `Storage.create()`. After `kill -9`, that temporary folder may be left behind.
 
-**Delivery**: see `Storage.create`. After `kill -9` a folder of links may stay among the temporary files of the machine.
-**Bounds**: the checkpoint is held in memory once more."""
+Limits: one extra copy of the checkpoint is held in memory.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +23,10 @@ _HINT = "_last_checkpoint"
 
 
 def make_checkpoint(storage: Storage, folder: str, version: int, write: Callable[[str], None]) -> None:
-    """Make one of `version` of the table in `folder`; `write` makes it in the table at a location. OSError; RetryError
-    from storage."""
+    """Create a checkpoint of `version` for the table in `folder`. `write` builds it in the table at a given location.
+
+    Raise OSError or RetryError if the storage fails.
+    """
     log = f"{folder}/_delta_log"
     name = f"{version:020d}.checkpoint.parquet"
     names = storage.list(log)
@@ -32,14 +34,14 @@ def make_checkpoint(storage: Storage, folder: str, version: int, write: Callable
     needed = [f"{number:020d}.json" for number in numbers_in(names) if base < number <= version]
     if base >= 0:
         needed.append(f"{base:020d}.checkpoint.parquet")
-    with tempfile.TemporaryDirectory(prefix="edgewater-checkpoint-") as made:
-        beside = Path(made, "_delta_log")
-        beside.mkdir()
-        for each in needed:
-            (beside / each).symlink_to(storage.location(f"{log}/{each}"))
-        write(made)
-        checkpoint, hint = (beside / name).read_bytes(), (beside / _HINT).read_bytes()
+    with tempfile.TemporaryDirectory(prefix="edgewater-checkpoint-") as temporary:
+        temporary_log = Path(temporary, "_delta_log")
+        temporary_log.mkdir()
+        for file_name in needed:
+            (temporary_log / file_name).symlink_to(storage.location(f"{log}/{file_name}"))
+        write(temporary)
+        checkpoint, hint = (temporary_log / name).read_bytes(), (temporary_log / _HINT).read_bytes()
     storage.create(f"{log}/{name}", checkpoint, "lake.delta_checkpoint")
-    # Without one, readers look for the newest themselves.
+    # While the hint is missing, readers find the newest checkpoint by listing.
     storage.delete(f"{log}/{_HINT}")
     storage.create(f"{log}/{_HINT}", hint, "lake.delta_checkpoint")

@@ -1,10 +1,9 @@
-"""The bytes of one version's file in a Delta log, for a version that adds and removes files and nothing else.
+"""Encode a Delta log file for a version that only adds and removes files.
 
-As deltalake 1.6.6 writes it: lines of JSON, one action each, without a newline after the last (see `delta.DeltaLog`,
-which takes a file that ends otherwise for one that a power loss has cut short). Format: the Delta protocol's "Actions",
-for tables of reader version 1 and writer version 2.
-
-**Delivery**: pure; the same arguments give the same bytes. **Bounds**: those of a decision."""
+The format is that of "Actions" in the Delta protocol, for reader version 1 and writer version 2. Like deltalake 1.6.6,
+this writes one JSON action per line and no newline after the last. `DeltaLog` treats a file that ends differently as
+truncated by a power loss. The same arguments always give the same bytes.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +26,10 @@ def version_content(
     through: int,
     at_ms: int,
 ) -> bytes:
-    """A version that adds and removes files, and sets the number of `application` to `through`. `moved` are the paths
-    whose rows only change their place. `at_ms`: milliseconds since 1970."""
+    """Encode a version that adds and removes files, and sets the transaction number of `application` to `through`.
+
+    `moved` are the paths whose rows only move between files. `at_ms` is in milliseconds since 1970.
+    """
     actions: list[dict[str, Any]] = [
         {
             "commitInfo": {
@@ -40,7 +41,7 @@ def version_content(
         }
     ]
     for file in adds:
-        added = {
+        add_action = {
             "path": file.path,
             "partitionValues": {},
             "size": file.size,
@@ -48,9 +49,9 @@ def version_content(
             "dataChange": file.path not in moved,
             "stats": msgspec.json.encode(file.stats).decode(),
         }
-        actions.append({"add": added})
+        actions.append({"add": add_action})
     for removed in removes:
-        gone = {
+        remove_action = {
             "path": removed.path,
             "deletionTimestamp": at_ms,
             "dataChange": removed.path not in moved,
@@ -58,6 +59,6 @@ def version_content(
             "partitionValues": {},
             "size": removed.size,
         }
-        actions.append({"remove": gone})
+        actions.append({"remove": remove_action})
     actions.append({"txn": {"appId": application, "version": through}})
     return b"\n".join(map(msgspec.json.encode, actions))

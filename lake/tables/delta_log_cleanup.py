@@ -1,10 +1,12 @@
-"""Which files of a table's Delta log nobody can want any more, after a Delta checkpoint.
+"""Decide which files of a table's Delta log can be deleted after a Delta checkpoint.
 
-deltalake's own `cleanup_metadata` goes by when a version was written. Whoever has pinned the newest version of a table
-that was quiet for long would lose it with the next commit; here a version is kept from when another one followed it.
+deltalake's `cleanup_metadata` expires a version by when it was written. A reader of a table that was idle for a long
+time would then lose its version at the next commit. Here a version's retention time starts when the next version is
+written.
 
-What is deleted in the order given here leaves no gap, wherever that ends. **Bounds**: one listing of the log; the
-names come in one list.
+Guarantees: deleting the files in the returned order leaves no gap, wherever it is interrupted.
+
+Limits: the Delta log is listed once, and all its names are held in memory.
 """
 
 from __future__ import annotations
@@ -22,8 +24,11 @@ _OF_VERSION = re.compile(r"(\d{20})\..+")
 
 
 def written_ns(storage: Storage, folder: str) -> dict[str, int]:
-    """When each file in `folder` was written, by the storage's own clock. OSError: the storage does not answer."""
-    import pyarrow.fs  # what only reads has no need of it
+    """Return the modification time in nanoseconds of each file in `folder`, by the storage's clock.
+
+    Raise OSError if the storage does not respond.
+    """
+    import pyarrow.fs  # Readers do not need this import.
 
     filesystem = storage.filesystem() or pyarrow.fs.LocalFileSystem()
     selector = pyarrow.fs.FileSelector(storage.location(folder).rpartition("://")[2])
@@ -31,18 +36,20 @@ def written_ns(storage: Storage, folder: str) -> dict[str, int]:
 
 
 def expired(written: Mapping[str, int], checkpoint: int, kept_s: int) -> list[str]:
-    """Of the files of a log, those that no version needs which was the newest within `kept_s` before `checkpoint`, the
-    newest checkpoint, was written; the oldest first."""
+    """Return the log files that can be deleted, oldest first.
+
+    Every version that was current within `kept_s` before the newest `checkpoint` was written stays readable.
+    """
     now = written.get(f"{checkpoint:020d}.checkpoint.parquet")
     if now is None:
-        return []  # others have gone on and cleaned it away
-    # The one before the first version written since then was the newest until that came.
-    recent = [name for name, at in written.items() if at > now - kept_s * 1_000_000_000]
+        return []  # Another process has advanced and deleted it.
+    # The version before the first recent one was current until that one was written.
+    recent = [name for name, written_at in written.items() if written_at > now - kept_s * 1_000_000_000]
     first = min(numbers_in(recent), default=checkpoint + 1)
-    whole = max((number for number in checkpoints_in(written) if number < first), default=0)
-    return sorted(name for name in written if (match := _OF_VERSION.fullmatch(name)) and int(match[1]) < whole)
+    oldest_needed = max((number for number in checkpoints_in(written) if number < first), default=0)
+    return sorted(name for name in written if (match := _OF_VERSION.fullmatch(name)) and int(match[1]) < oldest_needed)
 
 
 def checkpoints_in(names: Iterable[str]) -> list[int]:
-    """The versions that have a checkpoint, by the names in a log; not those in several parts, which others make."""
+    """Return the versions that have a checkpoint among `names`. Multi-part checkpoints of other writers are ignored."""
     return [int(match[1]) for name in names if (match := _CHECKPOINT.fullmatch(name))]

@@ -1,15 +1,17 @@
-"""Arrow tables to Parquet files in a table's folder, with the per-file statistics that readers skip files by.
+"""Write Arrow tables as Parquet files, and compute the per-file statistics by which readers skip files.
 
-Encodings by measurement: zstd level 1, delta encoding for timestamps and integers, dictionaries for strings and for
-floats that repeat (rounded readings: 1.5 bytes instead of 2.8; for floats that do not, a dictionary costs twice the
-time).
+The encodings were chosen by measurement: zstd level 1, delta encoding for timestamps and integers, and dictionaries for
+strings and for floats that repeat. A dictionary shrinks rounded readings from 2.8 to 1.5 bytes, but doubles the time
+for floats that do not repeat.
 
-**Delivery**: a file that is written but not synced may vanish or be cut short by power loss; `Storage.sync_files`
-comes before the decision that names it. A file that no decision names is an orphan. **Bounds**: statistics leave out
-strings over `STATISTIC_CHARACTERS_MAX`, and floats where a NaN or an infinity is among the values (see `data_skipping`
-for what follows). A file with a time outside the years 1 to 9999 has no bounds for any column. Parquet's own statistics
-leave NaN out, and readers take them for bounds of all values: so floats have them only in a file that is known to hold
-no NaN before it is written."""
+Guarantees: none until `Storage.sync_files()`, which must be called before the file is committed. An unsynced file may
+be lost or truncated by a power loss. A file that is never committed is an orphan.
+
+Limits: statistics omit strings longer than `STATISTIC_CHARACTERS_MAX`, and float columns that contain NaN or infinity
+(see `data_skipping.py` for the consequences). A file with a time outside the years 1 to 9999 has no bounds for any
+column. Parquet's own statistics omit NaN, yet readers assume that they cover all values. So floats get them only if the
+file is known to have no NaN before it is written.
+"""
 
 from __future__ import annotations
 
@@ -35,8 +37,9 @@ __all__ = ["EXACT_DICTIONARIES", "ROW_GROUP_ROWS", "STATISTIC_CHARACTERS_MAX", "
 
 ROW_GROUP_ROWS = 262_144
 PARTIAL_GROUP_ROWS = 65_536
-"""Of partial rows, which are mostly asked for one device: its rows are found with 0.6 of the CPU, and files are 4 %
-larger. Questions for all rows of other tables would take longer."""
+"""The row group size for partial rows, which are mostly queried for one device. Such a query then needs 60 % of the CPU
+time, and files are 4 % larger. For other tables, smaller groups would slow down full scans.
+"""
 STATISTIC_CHARACTERS_MAX = 256
 EXACT_DICTIONARIES = "edgewater.exact_dictionaries"
 """A key in a file's footer. Its value is a JSON list of the text columns whose dictionaries Parquet built from the
@@ -63,7 +66,7 @@ def _counts(kind: pa.DataType) -> bool:
 
 
 def _repeats(column: pa.ChunkedArray) -> bool:
-    """Whether a dictionary pays: for strings it nearly always does, for floats where a sample repeats itself."""
+    """Return True if dictionary encoding pays: nearly always for strings, and for floats if a sample repeats."""
     if pa.types.is_boolean(column.type):
         return False
     if not pa.types.is_floating(column.type):
@@ -73,10 +76,13 @@ def _repeats(column: pa.ChunkedArray) -> bool:
 
 
 def write_file(storage: Storage, rows: pa.Table, table: str, staging: str, index: int) -> File:
-    """Write `rows` (fitted to the table's schema) as file `index` of `staging`; not synced. RetryError from storage."""
+    """Write `rows`, which must conform to the table's schema, as file number `index` of `staging`.
+
+    The file is not synced. Raise RetryError if the storage fails.
+    """
     if rows.nbytes > _BUFFERED_BYTES:
         return write_parts(storage, rows.schema, [rows], table, staging, index, is_whole=True)
-    # A Parquet file is written in many small pieces, and each would go through Python.
+    # Buffer the file, because Parquet makes many small writes and each would go through Python.
     buffer = pa.BufferOutputStream()
     statistics = _write(buffer, rows.schema, [rows], is_whole=True)
     content = buffer.getvalue()
@@ -99,10 +105,11 @@ def write_parts(
     *,
     is_whole: bool = False,
 ) -> File:
-    """As `write_file`, the rows in parts of at least `ROW_GROUP_ROWS` but the last, one of them in memory at a time;
-    `is_whole`: there is one part.
+    """Write a file like `write_file()`, holding only one of `parts` in memory at a time.
 
-    RetryError: the disk."""
+    Each part but the last should have at least `ROW_GROUP_ROWS` rows. `is_whole` says that there is only one part.
+    Raise RetryError if the storage fails.
+    """
     path = paths.data_path(table, staging, index)
     try:
         with storage.open_output(path) as output:
@@ -116,16 +123,16 @@ def write_parts(
 def _write(
     output: BinaryIO | pa.BufferOutputStream, schema: pa.Schema, parts: Iterable[pa.Table], *, is_whole: bool
 ) -> dict[str, Any]:
-    """Write the Parquet file to `output`; its statistics."""
-    import pyarrow.parquet as pq  # what only reads a lake has no need of it
+    """Write the Parquet file to `output`, and return its Delta statistics."""
+    import pyarrow.parquet as pq  # Readers do not need this import.
 
     collected: list[Any] = []
     parts = iter(parts)
     first = next(parts, schema.empty_table())
-    folds = any(FOLD in (field.metadata or {}) for field in schema)
-    group_rows = min(PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS) if folds else ROW_GROUP_ROWS
-    seen = _Seen(schema)
-    seen.add(first)
+    is_mergeable = any(FOLD in (field.metadata or {}) for field in schema)
+    group_rows = min(PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS) if is_mergeable else ROW_GROUP_ROWS
+    collector = _Seen(schema)
+    collector.add(first)
     with pq.ParquetWriter(
         output,
         schema,
@@ -133,20 +140,20 @@ def _write(
         compression_level=1,
         store_schema=False,
         metadata_collector=collected,
-        write_statistics=seen.bounded(is_whole=is_whole),
+        write_statistics=collector.bounded(is_whole=is_whole),
         **_encodings(first),
     ) as writer:
         _write_part(writer, first, group_rows)
         for part in parts:
-            seen.add(part)
+            collector.add(part)
             _write_part(writer, part, group_rows)
         exact = [field.name for field in schema if pa.types.is_string(field.type)]
         writer.add_key_value_metadata({EXACT_DICTIONARIES: json.dumps(exact)})
-    return seen.statistics(collected[0])
+    return collector.statistics(collected[0])
 
 
 def _write_part(writer: pq.ParquetWriter, part: pa.Table, group_rows: int) -> None:
-    # Equal groups, so that a few rows more than one are no second group of a few rows.
+    # Make the groups equal, so that a few surplus rows do not form a tiny group.
     groups = max(1, round(part.num_rows / group_rows))
     writer.write_table(part, row_group_size=max(1, math.ceil(part.num_rows / groups)))
 
@@ -159,7 +166,7 @@ def _encodings(rows: pa.Table) -> dict[str, Any]:
 
 
 class _Seen:
-    """What per-file statistics need beside the row groups' own: counts, and the bounds of floats."""
+    """Collects the statistics that Parquet's row groups lack: row and null counts, and the bounds of floats."""
 
     def __init__(self, schema: pa.Schema) -> None:
         self._schema = schema
@@ -177,7 +184,7 @@ class _Seen:
                 self._floats[index].add(column)
 
     def bounded(self, *, is_whole: bool) -> list[str]:
-        """The columns that Parquet's statistics are written of, when what was added is all (`is_whole`) or not."""
+        """Return the columns that get Parquet statistics. `is_whole` says that all rows have been added already."""
         floats = self._floats
         return [
             field.name
@@ -186,7 +193,7 @@ class _Seen:
         ]
 
     def statistics(self, metadata: Any) -> dict[str, Any]:
-        """Per-file statistics in the shape of the Delta protocol."""
+        """Return the file's statistics in the format of the Delta protocol."""
         lowest: dict[str, Any] = {}
         highest: dict[str, Any] = {}
         nulls = dict(zip(self._schema.names, self._nulls, strict=True))
@@ -197,7 +204,7 @@ class _Seen:
                 groups = (metadata.row_group(group) for group in range(metadata.num_row_groups))
                 low, high = _bounds([group.column(index).statistics for group in groups], _value_type(field.type))
             if _is_time(_value_type(field.type)) and None in (low, high) and self._nulls[index] < self._rows:
-                # With bounds for the other columns, this one file would end skipping by time for the whole table.
+                # If the other columns had bounds, this one file would disable skipping by time for the whole table.
                 return {"numRecords": self._rows, "nullCount": nulls}
             if low is not None:
                 lowest[field.name] = low
@@ -207,7 +214,9 @@ class _Seen:
 
 
 class _FloatBounds:
-    """The lowest and highest of a float column's values, as long as they have an order that every reader shares."""
+    """The minimum and maximum of a float column, as long as all values are finite, so that all readers order them
+    alike.
+    """
 
     def __init__(self) -> None:
         self.is_ordered = True
@@ -220,19 +229,20 @@ class _FloatBounds:
         if pa.types.is_dictionary(column.type):
             column = column.cast(column.type.value_type)
         self.is_ordered = bool(pc.all(pc.is_finite(column), min_count=0).as_py())
-        ends = pc.min_max(column).as_py()
-        if ends["min"] is not None:
-            self._low, self._high = min(self._low, ends["min"]), max(self._high, ends["max"])
+        extremes = pc.min_max(column).as_py()
+        if extremes["min"] is not None:
+            self._low, self._high = min(self._low, extremes["min"]), max(self._high, extremes["max"])
 
     def bounds(self) -> tuple[float, float] | tuple[None, None]:
-        """None for both where there are none."""
+        """Return the minimum and maximum, or (None, None) if the column has no usable bounds."""
         return (self._low, self._high) if self.is_ordered and self._low <= self._high else (None, None)
 
 
 def _bounds(groups: list[Any], kind: pa.DataType) -> tuple[Any, Any]:
-    """The lowest and highest value by the row groups' statistics, each None where it is not known."""
+    """Return the minimum and maximum over the row groups' statistics, with None for an unknown bound."""
     ranged = [group for group in groups if group is not None and group.has_min_max]
-    # A group without bounds has nulls alone, or a text over 4096 bytes: then any value may be in it.
+    # A group without bounds has either only nulls, or a string over 4096 bytes. In the second case it may hold any
+    # value.
     unbounded = any(group is None or (group.num_values and not group.has_min_max) for group in groups)
     if not ranged or unbounded:
         return None, None
@@ -245,7 +255,7 @@ def _raw(value: Any) -> Any:
 
 
 def _statistic(value: Any, type: pa.DataType) -> Any:
-    """A bound as JSON, None when it is better left out."""
+    """Return a bound as a JSON value, or None if it should be omitted."""
     if pa.types.is_timestamp(type):
         if not _YEAR_1_US <= value <= _YEAR_9999_US:
             return None

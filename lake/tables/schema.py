@@ -1,14 +1,14 @@
-"""Which columns tables have: the tables that are always known, the types a lake takes, and the check before staging.
+"""Table schemas: the built-in tables, the supported types, and the check of rows before they are staged.
 
-Delta's own writers take what does not fit (a 1.5 becomes 1 in an integer column); here a number becomes one of a wider
-type where that is exact, and everything else of another type than its table's is refused, before anything is written.
-Rows in a wider type than their table's make the table's wider (see `lake.user_transactions.schema_evolution`),
-but for columns
-that Edgewater defines and for those that fold. Every column may hold nulls.
+Delta's own writers silently convert values (1.5 becomes 1 in an integer column). Here a number is converted only to a
+wider type, and only if that is exact. Any other type mismatch is rejected before anything is written. Rows with a wider
+type widen the table's column (see `lake.user_transactions.schema_evolution`), except for built-in columns and columns
+with a merge rule. Every column is nullable.
 
-A column's way to fold partial rows is in its Arrow field's metadata under `edgewater.fold` (see `aggregate.py`).
+A column's merge rule is in its Arrow field's metadata under `edgewater.fold` (see `aggregate.py`).
 
-**Bounds**: the types of `_TYPES`, flat; `COLUMNS_MAX` columns; a column name is at most 128 characters.
+Limits: only the flat types in `_TYPES` are supported. A table has at most `COLUMNS_MAX` columns, with names of at most
+128 characters.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def _folded(name: str, type: pa.DataType, fold: str) -> pa.Field:
 
 
 def _ends(end: str) -> list[pa.Field]:
-    """The value of a group's first or last reading, and what orders it: (ts, epoch, seq, row) of that reading."""
+    """Return the fields for a group's first or last reading: its value, and its sort key (ts, epoch, seq, row)."""
     fold = f"{end}({end}_ts, {end}_epoch, {end}_seq, {end}_row)"
     return [
         _folded(f"{end}_ts", _TIMESTAMP, fold),
@@ -119,9 +119,12 @@ READINGS_1M = pa.schema(
         *_ends("last"),
     ]
 )
-"""Partial aggregates of `readings` per device, name and minute. `count` values that are neither null nor NaN with their
-sum, minimum, maximum, mean and m2 (sum of squared deviations from the mean); `nan_count` values that are NaN; the
-first and last non-null value by (ts, epoch, seq, row)."""
+"""Partial aggregates of `readings` per device, name and minute.
+
+`count`, `sum`, `min`, `max`, `mean` and `m2` (the sum of squared deviations from the mean) cover the values that are
+neither null nor NaN. `nan_count` counts the NaNs. `first` and `last` are non-null values, ordered by (ts, epoch, seq,
+row).
+"""
 
 DEAD_LETTERS = pa.schema(
     [
@@ -137,8 +140,11 @@ DEAD_LETTERS = pa.schema(
         ("job", pa.string()),
     ]
 )
-"""What could not land, with the reason. `topic`, `partition` and `offset` say where it was in the log, `topic` alone
-where it was on a device that put it aside itself; `job` is the job that put it aside, null where none did."""
+"""Messages that could not be written to a table, with the reason.
+
+`topic`, `partition` and `offset` give the position in the message log. If the device itself rejected the data, `topic`
+alone gives its location on the device. `job` is the job that rejected it, or null.
+"""
 
 SKIPPED = pa.schema(
     [
@@ -152,10 +158,10 @@ SKIPPED = pa.schema(
         ("received_at", _TIMESTAMP),
     ]
 )
-"""Seqs that will never come; `stream` and `rows` are null where nobody knows what they held."""
+"""Ranges of batches that will never arrive. `stream` and `rows` are null if their content is unknown."""
 
 CLOCK_CORRECTIONS = pa.schema([("ts", _TIMESTAMP), ("clock", pa.string()), ("shift_us", pa.int64()), *_PROVENANCE])
-"""By how much the `ts` of rows were wrong that have `clock` as their `unset_clock`."""
+"""The error in `ts` of the rows whose `unset_clock` equals `clock`."""
 
 JOB_TABLES = "job_tables"
 """The name of the table in which jobs save their SQL views."""
@@ -170,11 +176,11 @@ KNOWN_TABLES: dict[str, pa.Schema] = {
     "skipped": SKIPPED,
     "clock_corrections": CLOCK_CORRECTIONS,
 }
-"""Tables that everybody may ask for, in a lake that does not have them yet too."""
+"""The built-in tables. They can be queried even before they exist in a lake."""
 
 
 def arrow_schema(columns: Iterable[Column]) -> pa.Schema:
-    """The Arrow schema of a table's columns, with fold metadata."""
+    """Return the Arrow schema for a table's columns, with the merge rules as metadata."""
     return _arrow_schema(tuple(columns))
 
 
@@ -192,13 +198,16 @@ def _type_name(field: pa.Field, table: str) -> str:
     if name is None:
         raise RejectError(
             f"column {quoted(field.name)} of table {table} has type {arrow}, which a lake does not store; "
-            f"use one of {', '.join(str(known) for known in _NAMES)}"
+            f"use one of {', '.join(str(supported) for supported in _NAMES)}"
         )
     return name
 
 
 def columns_of(schema: pa.Schema, table: str) -> tuple[Column, ...]:
-    """The columns that a table made from `schema` has; dictionary columns count as their values. RejectError."""
+    """Return the columns of a table created from `schema`. A dictionary column has the type of its values.
+
+    Raise RejectError for an invalid name or type, or if there are no columns or too many.
+    """
     if len(schema) > COLUMNS_MAX:
         raise LimitError(
             f"columns of table {table}", len(schema), COLUMNS_MAX, "store fewer columns, or several tables"
@@ -219,16 +228,18 @@ def columns_of(schema: pa.Schema, table: str) -> tuple[Column, ...]:
 
 
 def columns_with(columns: tuple[Column, ...], schema: pa.Schema, table: str) -> tuple[Column, ...]:
-    """`columns` of `table`, wider where rows of `schema` are and, at the end, those that it has not. RejectError: it
-    cannot take them."""
+    """Return `columns`, widened and extended at the end so that `table` can store rows of `schema`.
+
+    Raise RejectError if that is not possible.
+    """
     if schema.equals(arrow_schema(columns)):
         return columns
     wider = wider_types(columns, schema, table)
     if wider:
         columns = tuple(Column(c.name, wider.get(c.name, c.type), c.fold) for c in columns)
-    known = {column.name: column for column in columns}
-    lower = {name.lower(): name for name in known}
-    new = [field for field in schema if field.name not in known]
+    by_name = {column.name: column for column in columns}
+    lower = {name.lower(): name for name in by_name}
+    new = [field for field in schema if field.name not in by_name]
     if not new:
         return columns
     for field in new:
@@ -245,12 +256,14 @@ def columns_with(columns: tuple[Column, ...], schema: pa.Schema, table: str) -> 
 
 
 def wider_types(columns: tuple[Column, ...], schema: pa.Schema, table: str) -> dict[str, str]:
-    """Name -> type of the `columns` of `table` that must become wider for rows of `schema`. RejectError: a type that a
-    lake does not store."""
+    """Return the new type by name for each of `columns` that must be widened to store rows of `schema`.
+
+    Raise RejectError for an unsupported type.
+    """
     if schema.equals(arrow_schema(columns)):
         return {}
     fixed = KNOWN_TABLES[table].names if table in KNOWN_TABLES else ()
-    found = {}
+    wider = {}
     for column in columns:
         index = schema.get_field_index(column.name)
         if index < 0 or column.fold or column.name in fixed:
@@ -258,12 +271,12 @@ def wider_types(columns: tuple[Column, ...], schema: pa.Schema, table: str) -> d
         arrow = _TYPES[column.type]
         common = common_type(arrow, _TYPES[_type_name(schema.field(index), table)])
         if common is not None and common != arrow:
-            found[column.name] = _NAMES[common]
-    return found
+            wider[column.name] = _NAMES[common]
+    return wider
 
 
 def defined_columns(table: str) -> tuple[Column, ...]:
-    """The columns that `table` has by its definition in `KNOWN_TABLES`."""
+    """Return the columns that the built-in `table` is defined to have."""
     return _defined(KNOWN_TABLES[table], table)
 
 
@@ -273,49 +286,55 @@ def _defined(schema: pa.Schema, table: str) -> tuple[Column, ...]:
 
 
 def known_columns(columns: tuple[Column, ...], table: str) -> tuple[Column, ...]:
-    """`columns` of `table` and those that its definition in `KNOWN_TABLES`, if it has one, got since."""
+    """Return `columns`, plus any that were added to the definition of `table` since, if it is a built-in table."""
     if table not in KNOWN_TABLES:
         return columns
-    found = grown(columns, defined_columns(table))
-    return columns if found is None or widens(columns, found) else found
+    evolved = grown(columns, defined_columns(table))
+    return columns if evolved is None or widens(columns, evolved) else evolved
 
 
 def fitted(rows: pa.Table, columns: tuple[Column, ...], table: str) -> pa.Table:
-    """`rows` with exactly `columns`, in their order; absent ones are null. No value changes.
+    """Return `rows` with exactly `columns`, in that order. Absent columns are null, and no value changes.
 
-    RejectError naming the column, when `rows` has one that the table has not, or of a type that is not the table's and
-    does not widen into it exactly.
+    Raise RejectError, naming the column, if the table lacks it or its values cannot be widened exactly to the table's
+    type.
     """
     if rows.schema.equals(arrow_schema(columns), check_metadata=True):
         return rows
-    known = {column.name: column for column in columns}
+    by_name = {column.name: column for column in columns}
     for field in rows.schema:
         if rows.schema.get_field_index(field.name) < 0:
             raise RejectError(f"column {quoted(field.name)} is there twice in the rows for table {table}; rename one")
-        if field.name not in known:
-            raise RejectError(f"table {table} has no column {quoted(field.name)}; its columns are {', '.join(known)}")
+        if field.name not in by_name:
+            raise RejectError(f"table {table} has no column {quoted(field.name)}; its columns are {', '.join(by_name)}")
     fields, arrays = [], []
     for column in columns:
         index = rows.schema.get_field_index(column.name)
         array = _as_column(rows, index, column, table) if index >= 0 else pa.nulls(rows.num_rows, _TYPES[column.type])
-        wanted = array.type if pa.types.is_dictionary(array.type) else _TYPES[column.type]
-        if pa.types.is_dictionary(wanted) and wanted.value_type != _TYPES[column.type]:
-            wanted = pa.dictionary(wanted.index_type, _TYPES[column.type])
-        fields.append(pa.field(column.name, wanted, metadata={FOLD: column.fold.encode()} if column.fold else None))
-        arrays.append(array if array.type == wanted else array.cast(wanted))
+        target_type = array.type if pa.types.is_dictionary(array.type) else _TYPES[column.type]
+        if pa.types.is_dictionary(target_type) and target_type.value_type != _TYPES[column.type]:
+            target_type = pa.dictionary(target_type.index_type, _TYPES[column.type])
+        fields.append(
+            pa.field(column.name, target_type, metadata={FOLD: column.fold.encode()} if column.fold else None)
+        )
+        arrays.append(array if array.type == target_type else array.cast(target_type))
     return pa.Table.from_arrays(arrays, schema=pa.schema(fields))
 
 
 def _as_column(rows: pa.Table, index: int, column: Column, table: str) -> pa.ChunkedArray:
-    """The values of column `index` of `rows`; those of a narrower type are widened. RejectError."""
-    field, array, wanted = rows.schema.field(index), rows.column(index), _TYPES[column.type]
-    found = _type_name(field, table)
-    if found == column.type:
+    """Return column `index` of `rows`, widened to the type of `column`. Raise RejectError if that is not possible."""
+    field = rows.schema.field(index)
+    array = rows.column(index)
+    target_type = _TYPES[column.type]
+    actual_type = _type_name(field, table)
+    if actual_type == column.type:
         return array
-    has = f"column {quoted(field.name)} of table {table} is {column.type} ({wanted}), the rows have {found}"
-    if common_type(_TYPES[found], wanted) != wanted:
-        raise RejectError(f"{has} ({field.type}); convert it before appending")
-    widened = exactly(array, wanted)
+    mismatch = (
+        f"column {quoted(field.name)} of table {table} is {column.type} ({target_type}), the rows have {actual_type}"
+    )
+    if common_type(_TYPES[actual_type], target_type) != target_type:
+        raise RejectError(f"{mismatch} ({field.type}); convert it before appending")
+    widened = exactly(array, target_type)
     if widened is None:
-        raise RejectError(f"{has} ({field.type}) with values that have no exact {column.type}; send them as text")
+        raise RejectError(f"{mismatch} ({field.type}) with values that have no exact {column.type}; send them as text")
     return widened

@@ -1,4 +1,4 @@
-"""Names and texts in SQL."""
+"""Quote identifiers and string literals for SQL."""
 
 from __future__ import annotations
 
@@ -6,10 +6,8 @@ __all__ = ["identifier", "literal"]
 
 
 def identifier(name: str) -> str:
-    """`name` of a table or column, as SQL writes it."""
     return '"' + name.replace('"', '""') + '"'
 
 
 def literal(text: str) -> str:
-    """`text` as a constant."""
     return "'" + text.replace("'", "''") + "'"

@@ -1,9 +1,12 @@
-"""Prepare: everything a transaction will need, written and synced under a staging id, before it is decided.
+"""The prepare phase of a transaction: write and sync all its files under a staging id, before it is committed.
 
-**Delivery**: when `stage` returns, the files are durable and nobody sees them. `kill -9` before the decision leaves
-files that no decision names. When writing fails (a full disk), what was written is removed. **Bounds**: a table of
-any number of rows is one file of row groups of `writer.ROW_GROUP_ROWS`; `_WRITERS` files are written at once, what
-stays of files that are removed one after the other; state over `records.INLINE_STATE_BYTES_MAX` is a file."""
+Guarantees: when `stage()` returns, the files are durable but invisible. `kill -9` before the commit leaves orphaned
+files. If writing fails, for example on a full disk, the files written so far are deleted.
+
+Limits: the rows appended to a table become one file, with row groups of `parquet_writer.ROW_GROUP_ROWS`. Up to
+`_WRITERS` such files are written in parallel. The remaining rows of removed files are written sequentially. Job state
+over `records.INLINE_STATE_BYTES_MAX` becomes a file.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, StopError, quoted
 from edgewater.system.crash_points import crash_point
-from lake.stores import paths as layout
+from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.aggregate import fold_sql, is_mergeable
 from lake.tables.parquet_writer import write_file
@@ -40,15 +43,21 @@ __all__ = ["Link", "Prepared", "Removal", "checked", "is_new_schema", "read_blob
 
 _WRITERS = 4
 _SMALL_ROWS = 16_384
-"""Of all tables together: below, starting threads costs more than they save."""
+"""Below this many rows in all tables together, starting threads costs more than it saves."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Link:
-    """A step of the chain of (`job`, `partition`): made from what `origin_transaction` left (0: nothing yet), it
-    leaves `offset` as the next to read from the topic `topic_id`, whose last consumed record had the checksum
-    `last_record_crc`, and `state`, whatever the job wants back; with `is_change` that is what comes after the state
-    that the origin left, but for its last change where that was no larger than INLINE_CHANGE_BYTES_MAX."""
+    """Advances the consumer position of `job` in `partition` as part of a transaction.
+
+    Attributes:
+        origin_transaction: The transaction that set the position from which the job continued, or 0 for none.
+        offset: The next offset to read from the topic `topic_id`.
+        last_record_crc: The checksum of the last record consumed.
+        state: Opaque bytes that the job gets back with the position.
+        is_change: Whether `state` is a delta on top of the origin's state. It replaces the origin's last delta if that
+        was at most `INLINE_CHANGE_BYTES_MAX`.
+    """
 
     job: str
     partition: int
@@ -62,7 +71,10 @@ class Link:
 
 @dataclass(frozen=True, slots=True)
 class Removal:
-    """What a transaction takes out of a table: whole files, of which the rows in `rest` stay, in a new file each."""
+    """Files that a transaction removes from a table.
+
+    Each table in `rest` has rows to keep, and becomes one new file.
+    """
 
     files: tuple[RemovedFile, ...]
     rest: Iterable[pa.Table] = ()
@@ -70,82 +82,91 @@ class Removal:
 
 @dataclass(slots=True)
 class Prepared:
-    """A transaction that is staged and durable, ready to be decided, once or again."""
+    """A transaction whose files are staged and durable. Committing it can be attempted more than once."""
 
     decision: Decision
 
     def paths(self) -> list[str]:
-        """The files that were written for it, within the lake."""
+        """Return the paths of the files written for this transaction, relative to the lake."""
         return staged_paths(self.decision)
 
     def catch_up(self) -> bool:
-        """After `decision` was refused for the files or columns of its tables: whether there is another one to try."""
+        """Update `decision` after a conflict on files or columns.
+
+        Return True if the commit is worth another attempt.
+        """
         return False
 
 
-def _columns(table: str, rows: pa.Table, known: Mapping[str, tuple[Column, ...]]) -> tuple[Column, ...]:
-    """The columns that `table` will have when it has taken `rows`: those it has, and new ones at the end."""
-    present = known.get(table)
+def _columns(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]) -> tuple[Column, ...]:
+    """Return the columns that `table` will have after `rows` are appended. New columns come last."""
+    present = schemas.get(table)
     if present is None:
-        present = columns_of(KNOWN_TABLES.get(table, rows.schema), layout.check_table_name(table))
+        present = columns_of(KNOWN_TABLES.get(table, rows.schema), paths.check_table_name(table))
     columns = columns_with(known_columns(present, table), rows.schema, table)
-    if is_mergeable(columns) and columns != known.get(table):
-        fold_sql(columns, table)  # refuses what could be written but never be read
+    if is_mergeable(columns) and columns != schemas.get(table):
+        fold_sql(columns, table)  # Rejects merge rules that could be written but never read.
     return columns
 
 
-def checked(table: str, rows: pa.Table, known: Mapping[str, tuple[Column, ...]]) -> pa.Table:
-    """`rows` as `table` would take them, given the `known` tables' columns. RejectError naming what does not fit."""
-    return fitted(rows, _columns(table, rows, known), table)
+def checked(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]) -> pa.Table:
+    """Return `rows` as `table` would store them, given the existing `schemas`. Raise RejectError if they do not
+    conform.
+    """
+    return fitted(rows, _columns(table, rows, schemas), table)
 
 
 def stage(
     storage: Storage,
     staging: str,
-    known: Mapping[str, tuple[Column, ...]],
+    schemas: Mapping[str, tuple[Column, ...]],
     appends: Mapping[str, pa.Table],
     links: Sequence[Link],
     removals: Mapping[str, Removal],
     states: Mapping[tuple[str, int], State] | None = None,
 ) -> Prepared:
-    """Write and sync `appends` (table name -> rows), what `removals` leave, and the links' states under the id
-    `staging`.
+    """Write and sync a transaction's files under the id `staging`.
 
-    `known` are the columns of the tables that there are; the decision creates others, and adds to a table the columns
-    that only its rows have. `states` are those that links with `is_change` go on from. RejectError: rows that do not
-    fit their table (nothing is written). RetryError: storage."""
+    These are the rows in `appends` (by table name), the rows that `removals` keep, and the job states in `links`.
+    `schemas` has the columns of the existing tables. The commit creates missing tables and adds new columns. `states`
+    are the states on which delta updates build.
+
+    Raises:
+        RejectError: The rows do not conform to a table's schema. Nothing is written.
+        RetryError: The storage failed.
+    """
     if len(links) > LINKS_MAX:
         raise LimitError("links of a transaction", len(links), LINKS_MAX, "commit fewer partitions at once")
     removed = sum(len(removal.files) for removal in removals.values())
     if removed > FILES_MAX:
         raise LimitError("files removed by a transaction", removed, FILES_MAX, "remove less at once")
-    tables = {name: checked(name, rows, known) for name, rows in appends.items()}
-    filled = [(name, rows) for name, rows in tables.items() if rows.num_rows]
-    paths = [layout.data_path(name, staging, index) for index, (name, _) in enumerate(filled)]
-    paths += [layout.state_path(staging, index) for index, link in enumerate(links) if _is_large(link)]
+    tables = {name: checked(name, rows, schemas) for name, rows in appends.items()}
+    nonempty = [(name, rows) for name, rows in tables.items() if rows.num_rows]
+    file_paths = [paths.data_path(name, staging, index) for index, (name, _) in enumerate(nonempty)]
+    file_paths += [paths.state_path(staging, index) for index, link in enumerate(links) if _is_large(link)]
 
     def write(item: tuple[int, tuple[str, pa.Table]]) -> File:
         index, (name, rows) = item
         file = write_file(storage, rows, name, staging, index)
-        storage.sync_files([layout.data_path(name, staging, index)])
+        storage.sync_files([paths.data_path(name, staging, index)])
         return file
 
     try:
         crash_point("lake.prepare.before_write")
-        files = dict(zip((name for name, _ in filled), _written(write, filled), strict=True))
+        files = dict(zip((name for name, _ in nonempty), _written(write, nonempty), strict=True))
         crash_point("lake.prepare.after_write")
-        rests = _rests_written(storage, staging, len(filled), removals, paths)
+        remainder_files = _rests_written(storage, staging, len(nonempty), removals, file_paths)
         blobs = [_written_state(storage, staging, index, link) for index, link in enumerate(links)]
     except BaseException:
-        # Nobody but this call knows the id, and it will never be decided.
-        for path in paths:
+        # Only this call knows the staging id, so it can never be committed.
+        for path in file_paths:
             storage.delete(path)
         raise
     crash_point("lake.prepare.after_sync")
     changes = {
         name: Change(
-            schema=_new_schema(name, appends[name], known) if name in appends else None,
-            adds=(*((files[name],) if name in files else ()), *rests.get(name, ())),
+            schema=_new_schema(name, appends[name], schemas) if name in appends else None,
+            adds=(*((files[name],) if name in files else ()), *remainder_files.get(name, ())),
             removes=removals[name].files if name in removals else (),
         )
         for name in (*appends, *(name for name in removals if name not in appends))
@@ -160,40 +181,46 @@ def stage(
 
 
 def _written(
-    write: Callable[[tuple[int, tuple[str, pa.Table]]], File], filled: Sequence[tuple[str, pa.Table]]
+    write: Callable[[tuple[int, tuple[str, pa.Table]]], File], tables: Sequence[tuple[str, pa.Table]]
 ) -> list[File]:
-    """What `write` makes of each numbered table, in their order."""
-    if len(filled) < 2 or sum(rows.num_rows for _, rows in filled) < _SMALL_ROWS:
-        return [write(item) for item in enumerate(filled)]
+    """Call `write` for each numbered table, in parallel if that pays, and return the files in order."""
+    if len(tables) < 2 or sum(rows.num_rows for _, rows in tables) < _SMALL_ROWS:
+        return [write(item) for item in enumerate(tables)]
     with ThreadPoolExecutor(_WRITERS, "lake-prepare") as executor:
-        return list(executor.map(write, enumerate(filled)))
+        return list(executor.map(write, enumerate(tables)))
 
 
 def _rests_written(
-    storage: Storage, staging: str, first: int, removals: Mapping[str, Removal], paths: list[str]
+    storage: Storage, staging: str, first: int, removals: Mapping[str, Removal], file_paths: list[str]
 ) -> dict[str, list[File]]:
-    """The files of what stays, numbered from `first`; their paths are added to `paths` before they are written."""
+    """Write the rows that `removals` keep, in files numbered from `first`.
+
+    Each path is recorded in the last argument before it is written, so that the caller can clean up after a failure.
+    """
     written: dict[str, list[File]] = {}
     index = first
     for name, removal in removals.items():
         for rows in removal.rest:
-            paths.append(layout.data_path(name, staging, index))
+            file_paths.append(paths.data_path(name, staging, index))
             written.setdefault(name, []).append(write_file(storage, rows, name, staging, index))
-            storage.sync_files(paths[-1:])
+            storage.sync_files(file_paths[-1:])
             index += 1
             crash_point("lake.prepare.after_rest")
     return written
 
 
-def _new_schema(table: str, rows: pa.Table, known: Mapping[str, tuple[Column, ...]]) -> tuple[Column, ...] | None:
-    """The columns that the decision has to give `table`; None when it has them."""
-    columns = _columns(table, rows, known)
-    return None if columns == known.get(table) else columns
+def _new_schema(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]) -> tuple[Column, ...] | None:
+    """Return the columns that the commit must give `table`, or None if it has them already."""
+    columns = _columns(table, rows, schemas)
+    return None if columns == schemas.get(table) else columns
 
 
-def is_new_schema(table: str, rows: pa.Table, known: Mapping[str, tuple[Column, ...]]) -> bool:
-    """Whether `table` would be made, or get another column or type, for `rows`. RejectError: it cannot take them."""
-    return _new_schema(table, rows, known) is not None
+def is_new_schema(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]) -> bool:
+    """Return True if appending `rows` would create `table` or change its columns.
+
+    Raise RejectError if they cannot fit.
+    """
+    return _new_schema(table, rows, schemas) is not None
 
 
 def _is_large(link: Link) -> bool:
@@ -204,7 +231,7 @@ def _state(link: Link, blob: Blob | None, states: Mapping[tuple[str, int], State
     if not link.is_change:
         return State(base=blob)
     before = states[link.job, link.partition]
-    return State(before.base, (*(each for each in before.deltas if each.path), *([] if blob is None else [blob])))
+    return State(before.base, (*(delta for delta in before.deltas if delta.path), *([] if blob is None else [blob])))
 
 
 def _written_state(storage: Storage, staging: str, index: int, link: Link) -> Blob | None:
@@ -212,7 +239,7 @@ def _written_state(storage: Storage, staging: str, index: int, link: Link) -> Bl
         return None
     if not _is_large(link):
         return Blob(inline=link.state, size=len(link.state))
-    path = layout.state_path(staging, index)
+    path = paths.state_path(staging, index)
     with storage.open_output(path) as output:
         output.write(link.state)
     storage.sync_files([path])
@@ -220,19 +247,17 @@ def _written_state(storage: Storage, staging: str, index: int, link: Link) -> Bl
 
 
 def staged_paths(decision: Decision) -> list[str]:
-    """The files that were written for `decision`, within the lake."""
-    paths = [
-        f"{layout.table_folder(table)}/{file.path}"
-        for table, change in decision.changes.items()
-        for file in change.adds
+    """Return the paths of the files written for `decision`, relative to the lake."""
+    file_paths = [
+        f"{paths.table_folder(table)}/{file.path}" for table, change in decision.changes.items() for file in change.adds
     ]
     blobs = [blob for link in decision.links for blob in (link.state.base, *link.state.deltas) if blob is not None]
-    # What a state goes on from was written for another decision.
-    return paths + [blob.path for blob in blobs if blob.path and layout.staging_of(blob.path) == decision.staging]
+    # The base and earlier deltas of a state belong to other commits.
+    return file_paths + [blob.path for blob in blobs if blob.path and paths.staging_of(blob.path) == decision.staging]
 
 
 def read_blob(storage: Storage, blob: Blob | None) -> bytes:
-    """The bytes of a blob; none for None. StopError when its file is missing or damaged."""
+    """Return the bytes of `blob`, which are empty for None. Raise StopError if its file is missing or damaged."""
     if blob is None:
         return b""
     if blob.inline is not None:

@@ -1,9 +1,9 @@
-"""Which types of columns go together, and how values become the wider one: exactly, or not at all.
+"""Rules for widening numeric types, and lossless conversion of values.
 
     byte -> short -> integer -> long -> double        float -> double
 
-A wider type holds every value of a narrower one, but for `long` and `double`: whole numbers beyond 2^53 that have no
-place among floating-point numbers are refused, value by value.
+A wider type holds every value of a narrower one, except for `long` to `double`. There each value is checked, and an
+integer beyond 2^53 that has no exact double is rejected.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ _FRACTIONAL = (pa.float32(), pa.float64())
 _EXACT_BELOW = float(1 << 63)
 
 
-def common_type(one: pa.DataType, other: pa.DataType) -> pa.DataType | None:
-    """The narrowest type that both types widen into; None when there is none."""
-    if one == other:
-        return one
+def common_type(first: pa.DataType, second: pa.DataType) -> pa.DataType | None:
+    """Return the narrowest type to which both types can be widened, or None if there is none."""
+    if first == second:
+        return first
     for kinds in (_WHOLE, _FRACTIONAL):
-        if one in kinds and other in kinds:
-            return kinds[max(kinds.index(one), kinds.index(other))]
+        if first in kinds and second in kinds:
+            return kinds[max(kinds.index(first), kinds.index(second))]
     numbers = _WHOLE + _FRACTIONAL
-    return pa.float64() if one in numbers and other in numbers else None
+    return pa.float64() if first in numbers and second in numbers else None
 
 
 def exactly(column: pa.ChunkedArray, wider: pa.DataType) -> pa.ChunkedArray | None:
-    """`column` in the type `wider`, which its own widens into; None where a value would change."""
+    """Cast `column` to the type `wider`, or return None if that would change a value."""
     if pa.types.is_dictionary(column.type):
         column = column.cast(column.type.value_type)
     if not (pa.types.is_int64(column.type) and pa.types.is_float64(wider)):
         return column.cast(wider)
     doubles = column.cast(wider, safe=False)
-    inside = pc.less(doubles, _EXACT_BELOW)
-    back = pc.if_else(inside, doubles, 0.0).cast(pa.int64(), safe=False)
-    same = pc.and_(inside, pc.equal(back, column))
-    return doubles if pc.all(same, min_count=0).as_py() else None
+    in_range = pc.less(doubles, _EXACT_BELOW)
+    round_trip = pc.if_else(in_range, doubles, 0.0).cast(pa.int64(), safe=False)
+    is_exact = pc.and_(in_range, pc.equal(round_trip, column))
+    return doubles if pc.all(is_exact, min_count=0).as_py() else None

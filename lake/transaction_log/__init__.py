@@ -1,6 +1,6 @@
-"""The lake's transaction log: one sequence of records, one state that says which of them count, and who acts on it.
+"""The lake's transaction log: a sequence of records that makes changes to several Delta tables atomic.
 
-`records` is the format, `log_state` the rules, `checkpoint` a state in a file, `log` the sequence in storage, `lease`
-when an applier may be replaced, `coordinator` the steps prepare, decide, apply, publish. The specification is
-docs/internals/transaction-log.md.
+`records` defines the format, `log_state` the rules that accept or reject a record, and `checkpoint` the saved state.
+`log` reads and appends records in storage. `lease` decides when the leader may be replaced, and `coordinator` commits,
+applies and publishes. The specification is docs/internals/transaction-log.md.
 """

@@ -1,11 +1,12 @@
-"""While a handle holds the leader lease: a thread publishes what other processes commit, soon after they have.
+"""A thread that promptly publishes other processes' commits while this handle holds the leader lease.
 
-Without it they would wait until the holder has something of its own to apply, or the lease runs out. When nobody has
-decided anything for `IDLE_S` the lease is given back and the thread ends, so that a handle that is not used costs
-nothing and keeps nobody waiting.
+Without it, they would wait until the leader publishes a commit of its own or its lease expires. After `IDLE_S` without
+commits, the thread releases the lease and exits, so that an unused handle costs nothing and blocks nobody. Correctness
+does not depend on this thread, because the next leader would do the same work.
 
-**Delivery**: nothing depends on it; it does what whoever comes next would do. **Bounds**: one thread a handle, and
-only while it holds the lease; it looks every few milliseconds at most (`Pauses`), in an object store once a second."""
+Limits: there is one thread per handle, and only while it holds the lease. It polls at most every few milliseconds, and
+in an idle object store once a second (see `PollIntervals`).
+"""
 
 from __future__ import annotations
 
@@ -28,7 +29,7 @@ _log = logging.getLogger("edgewater.lake")
 
 @dataclass(frozen=True, slots=True)
 class Pauses:
-    """Between two looks, in seconds: the shortest, after something was applied, and the longest."""
+    """The range of delays between two polls, in seconds. The shortest is used after something was published."""
 
     shortest_s: float
     longest_s: float
@@ -39,7 +40,7 @@ REMOTE = Pauses(0.2, 1.0)
 
 
 class Applier(Protocol):
-    """What is needed of `coordinator.Coordinator`."""
+    """The methods of `Coordinator` that the thread uses."""
 
     def apply(self) -> int: ...
 
@@ -49,7 +50,7 @@ class Applier(Protocol):
 
 
 class Watching:
-    """The thread of one handle. `start` may be called whenever the lease is held."""
+    """The publishing thread of one handle. `start()` may be called whenever the lease is held."""
 
     def __init__(self, applier: Applier, clock: Clock, pauses: Pauses) -> None:
         self._applier = applier
@@ -60,17 +61,17 @@ class Watching:
         self._over = threading.Event()
 
     def start(self) -> None:
-        """Watch until the lease is lost or given back."""
+        """Start the thread unless it is running. It runs until the lease is lost or released."""
         with self._lock:
             if self._thread is None:
                 self._over.clear()
                 self._thread = threading.Thread(target=self._run, name="lake-watch", daemon=True)
                 self._thread.start()
-                # An interpreter that ends under a thread within Arrow or deltalake may crash.
+                # The interpreter may crash if it exits while a thread is inside Arrow or deltalake.
                 atexit.register(self.close)
 
     def close(self) -> None:
-        """End the thread; the lease stays with the handle."""
+        """Stop the thread. The handle keeps the lease."""
         thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             self._over.set()
@@ -80,31 +81,36 @@ class Watching:
         try:
             self._watch()
         except EdgewaterError as error:
-            # Whoever applies next is told the same.
-            _log.error("what others decide is not applied by this process any more: %s", error)
+            # The next process that applies commits gets the same error.
+            _log.error("this process has stopped publishing other processes' commits: %s", error)
         finally:
             self._ended()
 
     def _watch(self) -> None:
-        pause_s, published, since_s = self._pauses.shortest_s, 0, self._clock.monotonic_s()
-        told = ""
+        delay_s = self._pauses.shortest_s
+        published = 0
+        last_progress_s = self._clock.monotonic_s()
+        last_error = ""
         while not self._is_over():
             try:
                 number = self._applier.apply()
                 if number != published:
-                    pause_s, published, since_s = self._pauses.shortest_s, number, self._clock.monotonic_s()
-                elif self._clock.monotonic_s() - since_s > IDLE_S and self._applier.rest():
+                    delay_s = self._pauses.shortest_s
+                    published = number
+                    last_progress_s = self._clock.monotonic_s()
+                elif self._clock.monotonic_s() - last_progress_s > IDLE_S and self._applier.rest():
                     continue
             except RetryError as error:
-                if str(error) != told:  # it is tried many times a second, and the disk may be full already
-                    told = str(error)
-                    _log.info("decided, and not applied yet: %s", told)
-                pause_s = self._pauses.longest_s
-            self._over.wait(pause_s)
-            pause_s = min(pause_s * 1.5, self._pauses.longest_s)
+                # Log each error once: there are many attempts per second, and the disk may be full already.
+                if str(error) != last_error:
+                    last_error = str(error)
+                    _log.info("committed, but not applied yet: %s", last_error)
+                delay_s = self._pauses.longest_s
+            self._over.wait(delay_s)
+            delay_s = min(delay_s * 1.5, self._pauses.longest_s)
 
     def _is_over(self) -> bool:
-        """Whether to end: what `start` says meanwhile is then heard by the next thread."""
+        """Return True if the thread should exit. From then on, `start()` creates a new thread."""
         with self._lock:
             if self._over.is_set() or not self._applier.holds():
                 self._thread = None

@@ -1,11 +1,13 @@
-"""A checkpoint of the transaction log: its whole state after the record of its number, as one sealed JSON document.
+"""Encode and decode checkpoints: the transaction log's full state after one record, as checksummed JSON.
 
-Who opens a lake reads the highest checkpoint and the records after it. Checkpoints of one number are equal whoever
-makes them, since the state is; they are created if absent, and the highest counts.
+Opening a lake reads the highest checkpoint and the records after it. The state is deterministic, so checkpoints with
+the same number are equal whichever process writes them. Each is created only if absent.
 
-**Delivery**: records are unlinked only below a checkpoint that is durable with its name. **Bounds**: the size is that
-of the state (`LogState.entries`); `due` spaces checkpoints so that writing them costs a small, constant part of what
-the records cost."""
+Guarantees: records are deleted only below a checkpoint whose content and name are durable.
+
+Limits: a checkpoint's size grows with `LogState.entries`. `is_checkpoint_due()` spaces checkpoints so that they cost a
+small, constant fraction of what the records cost.
+"""
 
 from __future__ import annotations
 
@@ -70,20 +72,19 @@ class _Checkpoint(msgspec.Struct, frozen=True):
 
 
 def due(log_state: LogState, checkpoint: int) -> bool:
-    """Whether it is time for a new checkpoint when the last one is of number `checkpoint`."""
+    """Return True if enough records have been added since the checkpoint with the number `checkpoint`."""
     return log_state.number - checkpoint >= max(RECORDS_BETWEEN_MIN, log_state.entries // _ENTRIES_A_RECORD)
 
 
 def encode_checkpoint(log_state: LogState) -> bytes:
-    """The bytes of a checkpoint of `log_state`."""
-    held = log_state.lease
+    lease = log_state.lease
     return seal(
         _Checkpoint(
             format=CHECKPOINT_FORMAT,
             version=VERSION,
             number=log_state.number,
             clock_us=log_state.clock_us,
-            lease=_Lease(held.number, held.lease, held.sign_number, held.sign_us) if held else None,
+            lease=_Lease(lease.number, lease.lease, lease.sign_number, lease.sign_us) if lease else None,
             chains=[
                 _Chain(
                     job=job,
@@ -113,14 +114,14 @@ def encode_checkpoint(log_state: LogState) -> bytes:
 
 
 def decode_checkpoint(content: bytes, number: int, parameters: Parameters) -> LogState:
-    """The state in a checkpoint. StopError as in `records.unseal`."""
-    found = unseal(content, CHECKPOINT_FORMAT, _Checkpoint, f"checkpoint {number}")
+    """Return the state in a checkpoint. Raise StopError if it is damaged or in an unknown format."""
+    stored = unseal(content, CHECKPOINT_FORMAT, _Checkpoint, f"checkpoint {number}")
     log_state = LogState(parameters)
-    log_state.number = found.number
-    log_state.clock_us = found.clock_us
-    if found.lease is not None:
+    log_state.number = stored.number
+    log_state.clock_us = stored.clock_us
+    if stored.lease is not None:
         log_state.lease = LeaseState(
-            found.lease.number, found.lease.lease, found.lease.sign_number, found.lease.sign_us
+            stored.lease.number, stored.lease.lease, stored.lease.sign_number, stored.lease.sign_us
         )
     log_state.chains = {
         (chain.job, chain.partition): ChainState(
@@ -132,16 +133,16 @@ def decode_checkpoint(content: bytes, number: int, parameters: Parameters) -> Lo
             chain.state,
             chain.outbox,
         )
-        for chain in found.chains
+        for chain in stored.chains
     }
     log_state.tables = {
         name: TableState(table.schema, table.created, table.schema_number, table.files)
-        for name, table in found.tables.items()
+        for name, table in stored.tables.items()
     }
-    log_state.decided = found.decided
-    log_state.aborted = found.aborted
-    log_state.removed = found.removed
-    log_state.pending = {record.number: record for record in found.pending}
-    log_state.publications = [Published(p.number, p.through, p.versions, p.at_us) for p in found.publications]
-    log_state.forgotten_through = found.forgotten_through
+    log_state.decided = stored.decided
+    log_state.aborted = stored.aborted
+    log_state.removed = stored.removed
+    log_state.pending = {record.number: record for record in stored.pending}
+    log_state.publications = [Published(p.number, p.through, p.versions, p.at_us) for p in stored.publications]
+    log_state.forgotten_through = stored.forgotten_through
     return log_state

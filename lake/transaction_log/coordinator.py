@@ -1,14 +1,17 @@
-"""Commit, apply, publish: the steps after a transaction's files are staged and durable.
+"""Commit, apply and publish transactions whose files are already staged and durable.
 
-1. **commit**: one record, created if absent. It is the commit point. If it is refused, the transaction never was.
-2. **apply**, by the holder of the lease: all decisions that no snapshot covers, in one Delta commit per table.
-3. **publish**: one record with each table's version. Readers see the new snapshot, all tables together.
+1. Commit: create one record in the transaction log, if its number is free. This is the commit point. A rejected record
+has no effect.
+2. Apply: the holder of the leader lease writes all unpublished commits to the tables, in one Delta commit per table.
+3. Publish: create one record with each table's version. Readers now see the new snapshot of all tables together.
 
-**Delivery**: `kill -9` before 1 leaves orphaned files; after it, whoever applies next rolls the decision forward, and
-what was half done is recognised by the transaction number in each table's Delta log. An applier that is stopped or cut
-off loses the lease; when it wakes, its publication is refused, and its commits are found to be there. `commit` may be
-repeated with what was prepared once, and answers the same. **Bounds**: `PENDING_MAX` decisions may wait to be applied;
-then preparing raises RetryError."""
+Guarantees: `kill -9` before step 1 leaves only orphaned files. After step 1, the next leader rolls the commit forward.
+It recognises half-finished work by the transaction number in each table's Delta log. A leader that is paused or
+disconnected loses the lease. When it resumes, its publication is rejected and it finds its Delta commits already
+present. `commit()` can be repeated for the same prepared transaction, and gives the same result.
+
+Limits: once `PENDING_MAX` commits are waiting to be applied, preparing a transaction raises RetryError.
+"""
 
 from __future__ import annotations
 
@@ -37,25 +40,25 @@ _QUICK_TABLES = 4
 T = TypeVar("T")
 
 _WHY = {
-    "chain": "another process has moved on this partition; discard the state in memory and load the chain again",
-    "aborted": "what was staged has been given up by a cleaner; prepare it again",
-    "expired": "too many transactions came between prepare and decide; prepare it again - but if an earlier attempt "
-    "at it was left without an answer, it may have counted then: look into the tables first",
-    "files": "a file it removes was removed by another transaction; read the table again and prepare anew",
+    "chain": "another process has advanced this partition; discard the state in memory and reload the position",
+    "aborted": "maintenance has aborted the staged files; prepare it again",
+    "expired": "too many transactions came between prepare and commit; prepare it again, but if an earlier attempt "
+    "got no response, it may have been committed then: check the tables first",
+    "files": "a file it removes was removed by another transaction; read the table again and prepare it again",
     "schema": "the table's columns have been changed by another transaction; prepare it again",
 }
 
 
 class AbortedError(FencedError):
-    """A decision does not count; `reason` is the word for why (see `transaction.log_state`)."""
+    """A commit was rejected. `reason` is one of the reasons listed in `log_state.py`."""
 
     def __init__(self, staging: str, reason: str) -> None:
-        super().__init__(f"transaction {staging} does not count ({reason}): {_WHY.get(reason, 'prepare it again')}")
+        super().__init__(f"transaction {staging} was rejected ({reason}): {_WHY.get(reason, 'prepare it again')}")
         self.reason = reason
 
 
 class AppliedTable(Protocol):
-    """What applying needs of a table's Delta log (see `lake.tables.delta.DeltaLog`)."""
+    """The methods of a table's Delta log that the coordinator uses (see `lake.tables.delta.DeltaLog`)."""
 
     def start_from(self, version: int) -> None: ...
 
@@ -68,7 +71,7 @@ class AppliedTable(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _Group:
-    """What one round of applying does: by table the changes up to `through`."""
+    """The work of one round of applying: each table's changes up to the transaction `through`."""
 
     through: int
     at_ms: int
@@ -78,7 +81,10 @@ class _Group:
 
 
 class Coordinator:
-    """One process's part in the lake's transactions. Thread-safe: commits go on while another thread applies."""
+    """One process's participant in the lake's transactions.
+
+    It is thread-safe: commits continue while a thread applies.
+    """
 
     def __init__(
         self,
@@ -88,7 +94,7 @@ class Coordinator:
         holder: str,
         pauses: Pauses | None = None,
     ) -> None:
-        """`pauses`: between looks at what others decide, while the lease is held here; None: nobody looks."""
+        """`pauses` sets how often the leader polls for other processes' commits. None disables polling."""
         self._log = log
         self._make_table = tables
         self._tables: dict[str, AppliedTable] = {}
@@ -100,7 +106,7 @@ class Coordinator:
         self._watching = None if pauses is None else Watching(self, clock, pauses)
 
     def view(self, read: Callable[[LogState], T]) -> T:
-        """What `read` makes of the log's state, while nothing changes it."""
+        """Refresh the transaction log's state, and return the result of calling `read` on it under the lock."""
         with self._log_lock:
             return read(self._log.refresh())
 
@@ -110,7 +116,7 @@ class Coordinator:
             return self._log.records()
 
     def commit(self, decision: Decision) -> int:
-        """Make `decision` the lake's next transaction; its number. AbortedError when it does not count."""
+        """Commit `decision` as the next transaction and return its number. Raise AbortedError if it is rejected."""
         reason: str | None = None
 
         def body(log_state: LogState) -> Body | None:
@@ -133,9 +139,9 @@ class Coordinator:
         raise AbortedError(decision.staging, reason or "decided")
 
     def give_up(self, staging: str) -> bool:
-        """Record that `staging` shall never be decided; False when it is decided. Its files may go after that only.
+        """Record that `staging` will never be committed. Return False if it is committed already, or has expired.
 
-        RetryError: not known yet; call it again.
+        Its files may be deleted only after this. Raise RetryError if the outcome is unknown; call again.
         """
 
         def body(log_state: LogState) -> Body | None:
@@ -146,7 +152,10 @@ class Coordinator:
             return staging in self._log.state.aborted
 
     def apply(self) -> int:
-        """Apply what is decided and publish it, if this process may; the last published transaction. RetryError."""
+        """Apply and publish the pending commits if this process can lead, and return the last published transaction.
+
+        Raise RetryError on a temporary failure.
+        """
         with self._apply_lock:
             group = self._group()
             if group is not None:
@@ -158,14 +167,16 @@ class Coordinator:
                 return self._log.state.published_through
 
     def _group(self) -> _Group | None:
-        """All decisions that no snapshot covers, durable; None when there are none, or another process applies them."""
+        """Make all unpublished commits durable and collect them. Return None if there are none, or another process
+        leads.
+        """
         with self._log_lock:
             if not self._log.refresh().pending or not self._holds_lease():
                 return None
             self._log.sync()
             log_state = self._log.state
             if not log_state.pending:
-                return None  # published by who held the lease until we took it
+                return None  # The previous leader published them before we took over.
             assert log_state.lease is not None, "held"
             self._held = log_state.lease.number
             through = max(log_state.pending)
@@ -183,13 +194,13 @@ class Coordinator:
             )
 
     def may_lead(self) -> bool:
-        """Whether this process holds the leader lease, or would get it now."""
+        """Return True if this process holds the leader lease or could acquire it now."""
         with self._log_lock:
             state = self._log.refresh().lease
             return self._is_ours(state) or self._watch.free(state)
 
     def leads(self) -> bool:
-        """Whether this process holds the leader lease, which it takes when it is free. RetryError."""
+        """Acquire the leader lease if it is free, and return True if this process holds it. May raise RetryError."""
         with self._log_lock:
             self._log.refresh()
             return self._holds_lease()
@@ -201,7 +212,7 @@ class Coordinator:
             return self._log.time_us()
 
     def let_time_pass(self) -> None:
-        """Bring the log's clock to `time_us`, by a lease that replaces our own. RetryError."""
+        """Advance the transaction log's clock to `time_us()` by renewing our lease. May raise RetryError."""
         with self._apply_lock, self._log_lock:
             state = self._log.refresh().lease
             if state is not None and self._is_ours(state):
@@ -211,7 +222,7 @@ class Coordinator:
         return state is not None and state.lease.holder == self._holder and state.lease.duration_ms > 0
 
     def _holds_lease(self) -> bool:
-        """Whether this process holds the lease, which it takes when it is free."""
+        """Acquire the lease if it is free, and return True if this process holds it. The caller holds the log lock."""
         state = self._log.state.lease
         if self._is_ours(state):
             return True
@@ -225,9 +236,11 @@ class Coordinator:
         return True
 
     def _renew(self) -> bool:
-        """Show that the round of applying goes on; whether the lease is still held.
+        """Renew the lease during a long round of applying. Return False if it has been lost.
 
-        The new lease replaces the round's own, so nobody else held one in between: the round publishes under it."""
+        The new lease directly replaces the round's own, so no other leader came in between, and the round can publish
+        under it.
+        """
         with self._log_lock:
             number = self._add_lease(self._held, LEASE_DURATION_MS)
             if number is not None:
@@ -235,7 +248,10 @@ class Coordinator:
             return number is not None
 
     def _add_lease(self, replaces: int, duration_ms: int) -> int | None:
-        """The number of a lease that replaces `replaces`; None when another one has."""
+        """Append a lease that replaces the lease `replaces`.
+
+        Return its number, or None if another process was faster.
+        """
         lease = Lease(replaces, self._holder, duration_ms, own_place(), own_process())
 
         def body(log_state: LogState) -> Body | None:
@@ -245,7 +261,10 @@ class Coordinator:
         return added[0] if added is not None and added[1] is None else None
 
     def _apply_tables(self, group: _Group) -> dict[str, int]:
-        """Commit to each table's Delta log; the versions. Tables do not wait for each other, unless they are quick."""
+        """Commit to each table's Delta log and return the new versions.
+
+        Tables run in parallel, unless all are quick.
+        """
         for name in group.changes:
             if name not in self._tables:
                 self._tables[name] = self._make_table(name)
@@ -262,7 +281,7 @@ class Coordinator:
             return dict(zip(names, executor.map(commit, names), strict=True))
 
     def _publish(self, through: int, versions: dict[str, int]) -> bool:
-        """Whether the snapshot is published under our lease; if not, who holds the lease now publishes."""
+        """Publish the snapshot under our lease. Return False if the lease is lost; the new leader then publishes."""
 
         def body(log_state: LogState) -> Body | None:
             publication = Publication(self._held, through, versions)
@@ -273,24 +292,24 @@ class Coordinator:
         return added is not None and added[1] is None
 
     def _upkeep(self, group: _Group) -> None:
-        """Checkpoints, and cleaning behind them: only after what they clean is published."""
-        # One at a time: tables that change together are due together, and their writers wait for this.
+        """Write a checkpoint if one is due, and delete what it replaces. Call this only after publishing."""
+        # Write at most one per round: tables that change together become due together, and writers wait for this.
         if any(self._tables[name].checkpoint_if_due() for name in group.changes):
             return
         with self._log_lock:
             self._log.checkpoint_if_due()
 
     def give_back(self, lease: int) -> None:
-        """Give back the lease of record `lease`, whose holder is dead, if it still is the present one. RetryError."""
+        """Release the lease in record `lease`, whose holder is dead, if it is still current. May raise RetryError."""
         with self._log_lock:
             self._add_lease(lease, 0)
 
     def holds(self) -> bool:
-        """Whether this process holds the lease, as far as it has read the log."""
+        """Return True if this process holds the lease according to the records read so far."""
         return self._is_ours(self._log.state.lease)
 
     def rest(self) -> bool:
-        """Give the lease back, unless something waits to be applied; whether it is not held any more. RetryError."""
+        """Release the lease unless commits are pending. Return True if it is no longer held. May raise RetryError."""
         with self._apply_lock, self._log_lock:
             if self._log.refresh().pending:
                 return False
@@ -298,7 +317,7 @@ class Coordinator:
             return not self.holds()
 
     def release(self) -> None:
-        """Give the lease back, so that another process need not wait for it to run out."""
+        """Release the lease, so that other processes need not wait for it to expire."""
         if self._watching is not None:
             self._watching.close()
         with self._apply_lock, self._log_lock:

@@ -1,19 +1,20 @@
-"""What becomes of the files of a lake: which of them something needs, and which may be deleted.
+"""Decide which of a lake's files are still needed and which can be deleted.
 
-A data or state file carries its staging id in its name, and the log's state knows what became of the id:
+The name of a data or state file contains its staging id, and the transaction log knows the outcome of that id:
 
-    live, in `removed`, removed by what is not published yet, named by a chain    NEEDED
-    aborted, and none of these                                                    GIVEN_UP
-    decided, or expired, and none of these                                        UNNEEDED
-    neither decided nor aborted nor expired                                       OPEN
-    not a name of ours                                                            FOREIGN
+    NEEDED      live, recently removed, removed by an unpublished commit, or holding a job's current state
+    GIVEN_UP    not needed, and its id was aborted
+    UNNEEDED    not needed, and its id was committed or has expired
+    OPEN        its id can still be committed
+    FOREIGN     not a file name that Edgewater uses
 
-Files that are given up or unneeded may go. An id is given up by an abort in the log (`Coordinator.give_up`), before the
-first of its files goes: a decision of it is refused from then on, and so is an abort that comes after the
-decision. After `staging_expires_after` numbers no abort is needed, since the id has expired for every record to come.
+GIVEN_UP and UNNEEDED files can be deleted. An id is aborted in the log (`Coordinator.give_up()`) before any of its
+files is deleted. A commit after the abort is rejected, and so is an abort after the commit. After
+`staging_expires_after` records no abort is needed, because the id has expired for all future records.
 
-**Delivery**: pure; what may go may go for ever, so an old state does no harm. **Bounds**: one
-look-up a file; one pass over what is pending and over the chains.
+Guarantees: a deletable file stays deletable forever, so using an outdated log state is safe.
+
+Limits: the cost is one pass over the pending commits and consumer positions, and one lookup per file.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ __all__ = ["Fate", "Fates", "may_be_decided"]
 
 
 class Fate(Enum):
-    """What the log says of a file (see the module)."""
+    """The state of a file according to the transaction log. The module's docstring explains the values."""
 
     FOREIGN = auto()
     NEEDED = auto()
@@ -38,21 +39,21 @@ class Fate(Enum):
 
 
 def may_be_decided(log_state: LogState, staging: str) -> bool:
-    """Whether a record to come could still decide or abort `staging`."""
+    """Return True if a future record could still commit or abort `staging`."""
     base = paths.staging_base(staging)
     expired = base is None or log_state.number - base >= log_state.parameters.staging_expires_after
     return not expired and staging not in log_state.decided and staging not in log_state.aborted
 
 
 class Fates:
-    """The fates of files by one state of the log, while it does not change."""
+    """Classifies files by one state of the transaction log, which must not change while this is in use."""
 
     def __init__(self, log_state: LogState) -> None:
         self._fold = log_state
         self._named = _named(log_state)
 
     def of(self, path: str) -> Fate:
-        """The fate of the file `path` (from the lake's root)."""
+        """Return the state of the file at `path`, which is relative to the lake's root."""
         staging = paths.staging_of(path)
         if staging is None:
             return Fate.FOREIGN
@@ -63,11 +64,10 @@ class Fates:
         return Fate.OPEN if may_be_decided(self._fold, staging) else Fate.UNNEEDED
 
     def may_go(self, path: str) -> bool:
-        """Whether the file `path` may be deleted."""
         return self.of(path) in (Fate.GIVEN_UP, Fate.UNNEEDED)
 
     def is_orphan(self, path: str) -> bool:
-        """Whether the file `path` may be deleted, and no transaction that the log's state has had it."""
+        """Return True if the file can be deleted and belongs to no commit that the log's state remembers."""
         return self.may_go(path) and paths.staging_of(path) not in self._fold.decided
 
     def _in_table(self, path: str) -> bool:
@@ -80,13 +80,13 @@ class Fates:
 
 
 def _named(log_state: LogState) -> set[str]:
-    """The paths that a chain has its state or outbox in, or that a decision removes which is not published."""
-    named: set[str] = set()
+    """Return the paths of current job states and outboxes, and of the files that unpublished commits remove."""
+    referenced: set[str] = set()
     for record in log_state.pending.values():
         assert isinstance(record.body, Decision), "only decisions are pending"
         for name, change in record.body.changes.items():
-            named.update(f"{paths.table_folder(name)}/{file.path}" for file in change.removes)
+            referenced.update(f"{paths.table_folder(name)}/{file.path}" for file in change.removes)
     for chain in log_state.chains.values():
         blobs = [chain.state.base, *chain.state.deltas, chain.outbox.content if chain.outbox else None]
-        named.update(blob.path for blob in blobs if blob is not None and blob.path is not None)
-    return named
+        referenced.update(blob.path for blob in blobs if blob is not None and blob.path is not None)
+    return referenced

@@ -1,12 +1,11 @@
-"""Leader election: when the leader lease may be taken from its holder, judged from outside.
+"""Leader election: decide when another process may take over the leader lease.
 
-The log's state makes a lease safe: a publication under an older one is refused, and each table's Delta log takes an
-application's transaction once. What is decided here is only how soon somebody else goes on, so clocks may be wrong
-without harm.
+Safety does not depend on this module. A publication under an outdated lease is rejected, and each Delta log accepts a
+transaction only once. This module decides only how soon another process takes over, so wrong clocks do no harm.
 
-**Delivery**: nothing depends on this module being right. **Bounds**: a holder that shows no sign of life (a lease or a
-publication) for the lease's duration loses it; one that is seen to be dead at the same place loses it at once. A round
-of applying that takes long shows `RENEWALS_MAX` times that it lives, and then no more: it may hang.
+Limits: a holder loses the lease if it writes no lease or publication record for the lease's duration. A holder that is
+seen to be dead on the same machine loses it immediately. A long round of applying renews the lease at most
+`RENEWALS_MAX` times, because it might be hanging.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ def _line(path: str) -> str:
 
 
 def own_place() -> str:
-    """What processes that can see each other share: boot id and process id namespace; empty where it is not known."""
+    """Return the boot id and PID namespace, which are equal for processes that can see each other; empty if unknown."""
     return _place_of(os.getpid())
 
 
@@ -53,7 +52,7 @@ def _place_of(_own: int) -> str:
 
 
 def _started(process: int) -> str:
-    """Start time of a process in clock ticks since boot (proc(5), field 22), so that a reused id is seen as another."""
+    """Return a process's start time in clock ticks since boot (proc(5), field 22), which exposes a reused PID."""
     stat = _line(f"/proc/{process}/stat")
     fields = stat.rpartition(")")[2].split()
     if len(fields) < 20 or fields[0] in ("Z", "X"):
@@ -62,12 +61,12 @@ def _started(process: int) -> str:
 
 
 def own_process() -> str:
-    """This process: `<id> <start time>`."""
+    """Return `<pid> <start time>` for this process."""
     return f"{os.getpid()} {_started(os.getpid())}"
 
 
 def process_is_gone(place: str, process: str) -> bool:
-    """Whether a process of this very place is surely not running any more."""
+    """Return True only if `process` belongs to our own namespace, `place`, and has certainly exited."""
     if not place or place != own_place():
         return False
     identifier, _, started = process.partition(" ")
@@ -75,7 +74,9 @@ def process_is_gone(place: str, process: str) -> bool:
 
 
 class LeaseWatch:
-    """Watches the present lease by the own monotonic clock, counted from when each sign of life was first seen."""
+    """Detects an expired lease by the local monotonic clock, counting from when the holder's last activity was first
+    seen.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -84,22 +85,26 @@ class LeaseWatch:
         self._looked: tuple[int, float] | None = None
 
     def free(self, state: LeaseState | None) -> bool:
-        """Whether the lease may be taken now."""
+        """Return True if the lease may be taken over now."""
         if state is None or state.lease.duration_ms == 0:
             return True
         if self._holder_is_gone(state):
             return True
         duration_s = state.lease.duration_ms / 1000
-        sign = (state.number, state.sign_number)
-        if sign != self._sign:
+        activity = (state.number, state.sign_number)
+        if activity != self._sign:
             first = self._sign is None
-            self._sign, self._seen_s = sign, self._clock.monotonic_s()
-            # Only at first sight is the age taken from the wall clocks, so that a lake left alone opens at once.
+            self._sign, self._seen_s = activity, self._clock.monotonic_s()
+            # Wall clocks are used only on the first check, so that a lake that nobody has used for a while opens
+            # immediately.
             return first and self._clock.time_us() - state.sign_us > duration_s * 1e6
         return self._clock.monotonic_s() - self._seen_s > duration_s
 
     def _holder_is_gone(self, state: LeaseState) -> bool:
-        """Looked at now and then only: whoever waits to be applied asks every few milliseconds."""
+        """Return True if the holder has exited.
+
+        The check is rate-limited, because waiting writers call it very often.
+        """
         now_s = self._clock.monotonic_s()
         if self._looked is not None and self._looked[0] == state.number and now_s - self._looked[1] < _LOOKED_EVERY_S:
             return False
@@ -108,8 +113,10 @@ class LeaseWatch:
 
 
 class Renewal:
-    """While its block lasts, calls `renew` three times a lease's duration, until that returns False: the lease is lost,
-    or it has been called `RENEWALS_MAX` times."""
+    """Calls `renew` three times per lease duration while the context is open.
+
+    It stops when `renew` returns False, which means that the lease is lost, or after `RENEWALS_MAX` calls.
+    """
 
     def __init__(self, renew: Callable[[], bool]) -> None:
         self._renew = renew
@@ -133,4 +140,4 @@ class Renewal:
                 if not self._renew():
                     return
             except RetryError:
-                continue  # not this time; if the lease is lost meanwhile, whoever has it goes on
+                continue  # If the lease is lost in the meantime, the new leader continues the work.

@@ -1,17 +1,22 @@
-"""The transaction log in storage: reading it into a state, adding to it, checkpoints, and cleaning behind them.
+"""The transaction log in storage: read it into a state, append records, write checkpoints and delete old records.
 
-Adding a record, in this order:
+Appending record N takes these steps:
 
-1. read what others added, so that number N - 1 is applied; sync the folder if any of that is not known to be durable;
-2. create N if absent; "exists" means that somebody else has N, unless the random id there is ours (a lost answer);
-3. read the checkpoints again: if one covers N, a cleaner had removed the true N before, and ours is not in the log;
-4. apply it to the state: the verdict says whether it counts.
+1. Read other writers' records up to N - 1. Sync the folder unless all of them are known to be durable.
+2. Create N if it is absent. If it exists, another writer has taken the number, unless it has our random id, which means
+that the response to our own attempt was lost.
+3. List the checkpoints again. If N is in the range that has been cleaned, the real N was deleted earlier and our record
+is not part of the log.
+4. Apply the record to the state, which accepts or rejects it.
 
-**Delivery**: when `add` returns, the record is durable and everybody will apply it at its number. `kill -9` within it
-leaves the record there or not; the state of whoever opens the lake next says which. **Bounds**: `add` tries
-`TRIES_MAX` numbers before it raises RetryError; the state is read from the highest checkpoint, so that opening costs
-that plus the records since. A machine whose clock is more than `CLOCK_AHEAD_S_MAX` ahead of the storage's adds nothing:
-the log's time would go with it, and never come back."""
+Guarantees: when `add()` returns, the record is durable and every process will apply it at that number. After `kill -9`
+inside `add()`, the record either exists or does not, and the next process to open the lake sees which. A machine whose
+clock is more than `CLOCK_AHEAD_S_MAX` ahead of the storage's appends nothing, because the log's clock would jump
+forward and never return.
+
+Limits: `add()` tries `ATTEMPTS_MAX` numbers before it raises RetryError. Opening reads the highest checkpoint and the
+records after it.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +35,14 @@ from lake.transaction_log.records import RECORD_FORMAT, VERSION, Body, Lease, Re
 __all__ = ["CLOCK_AHEAD_S_MAX", "TransactionLog"]
 
 CLOCK_AHEAD_S_MAX = 600.0
-"""Small beside the hour for which removed files are kept, large beside what a time server leaves."""
+"""This is small compared with the hour for which removed files are retained, and large compared with NTP's error."""
 
 TRIES_MAX = 1000
 _READS_MAX = 100
 
 
 class TransactionLog:
-    """One process's view of the log. Not thread-safe: the lake calls it under one lock."""
+    """One process's view of the transaction log. It is not thread-safe; the coordinator calls it under a lock."""
 
     def __init__(self, storage: Storage, parameters: Parameters, clock: Clock, writer: str) -> None:
         self._storage = storage
@@ -51,14 +56,15 @@ class TransactionLog:
         self.state = LogState(parameters)
 
     def refresh(self) -> LogState:
-        """Apply every record that is in the log now; the state then."""
+        """Apply all records that are in the log now, and return the resulting state."""
         if not self.state.number:
             self._load(self._checkpoints()[1])
         for _ in range(_READS_MAX):
             while (content := self._storage.read(paths.transaction_path(self.state.number + 1))) is not None:
                 self.state.apply(decode_record(content, self.state.number + 1))
-            # Records are cleaned away up to the last checkpoint but one. When that is above what we had trusted, a
-            # missing number need not be the end, and one we read may be a late writer's, put into the cleaned range.
+            # Records are deleted up to the second-newest checkpoint. If that lies above the last record we trusted, a
+            # missing number may not be the end of the log, and a record that we read may have been put into the deleted
+            # range by a slow writer.
             cleaned, highest = self._checkpoints()
             if cleaned <= self._trusted:
                 self._trusted = self.state.number
@@ -68,14 +74,14 @@ class TransactionLog:
         raise RetryError("the transaction log is cleaned faster than it can be read; try again")
 
     def _checkpoints(self) -> tuple[int, int]:
-        """The numbers of the last checkpoint but one, and of the last; 0: there is none."""
+        """Return the numbers of the second-newest and the newest checkpoint, with 0 for one that does not exist."""
         numbers = paths.numbers_in(self._storage.list(paths.CHECKPOINTS))
         return (numbers[-2] if len(numbers) > 1 else 0), (numbers[-1] if numbers else 0)
 
     def _load(self, number: int) -> None:
         content = self._storage.read(paths.checkpoint_path(number)) if number else None
         if content is None:
-            return  # cleaned away meanwhile: a higher one is there
+            return  # It was deleted in the meantime, so a newer one exists.
         self.state = decode_checkpoint(content, number, self._parameters)
         if self.state.number != number:
             raise StopError(f"checkpoint {number} says that it is {self.state.number}; is this file in its place?")
@@ -83,55 +89,63 @@ class TransactionLog:
         self._durable_through = max(self._durable_through, number)
 
     def records(self) -> list[tuple[Record, str | None]]:
-        """The records still in storage behind its lowest checkpoint, each with the reason if it does not count."""
+        """Return the records after the oldest checkpoint, each with the reason if it was rejected."""
         checkpoints = paths.numbers_in(self._storage.list(paths.CHECKPOINTS))
         reader = TransactionLog(self._storage, self._parameters, self._clock, self._writer)
         if checkpoints:
             reader._load(checkpoints[0])
-        found = []
+        records = []
         while (content := self._storage.read(paths.transaction_path(reader.state.number + 1))) is not None:
             record = decode_record(content, reader.state.number + 1)
-            found.append((record, reader.state.apply(record)))
-        return found
+            records.append((record, reader.state.apply(record)))
+        return records
 
     def sync(self) -> None:
-        """Make every folded record durable, as whoever acts on one must."""
+        """Make all applied records durable. This is required before acting on any of them."""
         if self._durable_through < self.state.number:
             number = self.state.number
             self._storage.sync(paths.TRANSACTIONS)
             self._durable_through = number
 
     def add(self, body: Callable[[LogState], Body | None], point: str) -> tuple[int, str | None] | None:
-        """Add one record; its number and the verdict on it, or None when `body` no longer wants to.
+        """Append one record. Return its number and the reason if it was rejected, or None if `body` returns None.
 
-        `body` is asked anew before each try, with the state up to the number before. `point` names the crash points.
-        RetryError: it is not known whether the record is in the log; reading the log will tell. Or the clock of this
-        machine is wrong.
+        `body` is called before each attempt, with the state after the preceding record. `point` is the prefix of the
+        crash points.
+
+        Raises:
+            RetryError: It is unknown whether the record was appended, which reading the log will show; or this
+            machine's clock is wrong.
         """
         identifier = paths.new_id()
         for _ in range(TRIES_MAX):
             with self._storage.turn(paths.TRANSACTIONS):
                 self.refresh()
                 self.sync()
-                wanted = body(self.state)
-                if wanted is None:
+                record_body = body(self.state)
+                if record_body is None:
                     return None
                 number = self.state.number + 1
-                at_us = self.time_us() if isinstance(wanted, Lease) else self._clock.time_us()
+                at_us = self.time_us() if isinstance(record_body, Lease) else self._clock.time_us()
                 if at_us > self.state.clock_us + CLOCK_AHEAD_S_MAX * 1e6:
                     self._check_clock()
-                record = Record(RECORD_FORMAT, VERSION, number, identifier, at_us, self._writer, wanted)
+                record = Record(RECORD_FORMAT, VERSION, number, identifier, at_us, self._writer, record_body)
                 if not self._create(record, point):
                     continue
             if self._checkpoints()[0] >= number:
-                continue  # not in the log: everything up to that checkpoint was cleaned before we wrote
+                continue  # Our record is not in the log: this range had been cleaned before we wrote it.
             return number, self._apply_own(record)
         raise RetryError(f"no free number in the transaction log within {TRIES_MAX} tries; other writers are faster")
 
     def time_us(self) -> int:
-        """Now, by this machine's clock. Where that of the log is far ahead, since a clock was wrong once, by the log's:
-        it goes on from where it was first seen here, and would stand for as long as it was wrong otherwise."""
-        clock_us, own_us, now_s = self.state.clock_us, self._clock.time_us(), self._clock.monotonic_s()
+        """Return the current time by this machine's clock, or by the log's clock if that is far ahead.
+
+        The log's clock is far ahead if some writer's clock was once wrong. Time then advances from the value first seen
+        here, because the log's clock would otherwise stand still until real time caught up.
+        """
+        clock_us = self.state.clock_us
+        own_us = self._clock.time_us()
+        now_s = self._clock.monotonic_s()
         if clock_us <= own_us + CLOCK_AHEAD_S_MAX * 1e6:
             return own_us
         if self._clock_seen[0] != clock_us:
@@ -139,8 +153,11 @@ class TransactionLog:
         return clock_us + round((now_s - self._clock_seen[1]) * 1e6)
 
     def _check_clock(self) -> None:
-        """Nothing was added for a while, or this machine is wrong: then files that readers need would be deleted now,
-        and those that are removed later never."""
+        """Raise RetryError if this machine's clock is far ahead of the storage's.
+
+        A jump in time means either that the lake was idle or that this clock is wrong. With a wrong clock, files that
+        readers need would be deleted now, and files removed later would never be deleted.
+        """
         ahead_s = self._storage.clock_ahead_s()
         if ahead_s > CLOCK_AHEAD_S_MAX:
             now = datetime.now(UTC)
@@ -151,7 +168,7 @@ class TransactionLog:
             )
 
     def _create(self, record: Record, point: str) -> bool:
-        """Whether the log has `record` at its number: created now, or by an attempt whose answer was lost."""
+        """Return True if the log has `record` at its number, from this attempt or from one whose response was lost."""
         path = paths.transaction_path(record.number)
         if self._storage.create(path, encode_record(record), point):
             self._durable_through = record.number
@@ -165,7 +182,9 @@ class TransactionLog:
         return self.state.apply(record)
 
     def checkpoint_if_due(self) -> bool:
-        """Write a checkpoint and clean behind the one before it, if enough records came since; whether it did."""
+        """Write a checkpoint and delete old records, if enough records were added since the last. Return True if it
+        did.
+        """
         if not due(self.state, self._checkpoint):
             return False
         self.sync()
@@ -178,7 +197,7 @@ class TransactionLog:
         return True
 
     def _clean(self) -> None:
-        """Unlink what lies below the last checkpoint but one, which stays for readers that have just chosen it."""
+        """Delete everything below the second-newest checkpoint, which stays for readers that have just selected it."""
         checkpoints = paths.numbers_in(self._storage.list(paths.CHECKPOINTS))
         if len(checkpoints) < 2:
             return

@@ -1,22 +1,26 @@
-"""What the transaction log says: which of its records count, and what they leave, for everybody the same.
+"""The state machine of the transaction log: which records are accepted, and the state that results from them.
 
-Records are applied in the order of their numbers. What counts changes the state; what is refused changes nothing and is
-remembered nowhere, so a writer that wants to know whether its record counts applies it and looks at the verdict.
-The rules, by the reason a verdict gives:
+Records are applied in order. An accepted record changes the state. A rejected record has no effect and is not
+remembered, so a writer learns the outcome of its record by applying it.
 
-    expired   a staging id whose base is more than `staging_expires_after` numbers back, or not before the record
-    decided   a second decision of a staging id; an abort of a decided id
-    aborted   a decision of an aborted id; a second abort
-    chain     a link whose origin is not its chain's last transaction; two links of one chain
-    files     a removal of a file that is not live; an addition of a file that is or was
-    schema    a schema that does not go with the table's; files for a table that has none
-    lease     a lease that does not replace the present one; a publication under another lease than the present one
-    order     a publication that covers nothing new, or what is not decided yet
+In the stored format, a commit is called a decision, a consumer position a chain, and an update of a position a link. A
+record is rejected for one of these reasons:
 
-**Delivery**: the state is a function of the records alone; clocks and storage do not enter (times are the records'
-own). **Bounds**: ids are kept until they expire, removed files (from the publication of their removal on) and
-publications (from the next one on) for `snapshots_kept_s` by the records' times (of publications `PUBLICATIONS_MAX` at
-most), live files for as long as they live."""
+    expired   the staging id's base is over `staging_expires_after` records old, or is not before this record
+    decided   the staging id is committed already
+    aborted   the staging id is aborted already
+    chain     a position update does not continue from the position's last transaction, or a position is updated twice
+    files     a removed file is not live, or an added file is or was in the table
+    schema    the schema is incompatible with the table's, or files are added to a table that has no schema
+    lease     a lease does not replace the current one, or a publication is not under the current lease
+    order     a publication covers nothing new, or covers a transaction that is not committed
+
+Guarantees: the state depends only on the records, so it is the same in every process. All times come from the records.
+
+Limits: staging ids are remembered until they expire. A removed file is remembered for `snapshots_kept_s` after its
+removal is published, and a snapshot for as long after the next one is published. At most `PUBLICATIONS_MAX` snapshots
+are remembered.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,7 @@ _WIDENS = {
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """What is fixed for the life of a lake, since the log's state depends on it."""
+    """Settings that are fixed for the life of a lake, because the log's state depends on them."""
 
     staging_expires_after: int = 65_536
     snapshots_kept_s: int = 3600
@@ -58,7 +62,7 @@ class Parameters:
 
 @dataclass(slots=True)
 class ChainState:
-    """The last transaction of a (job, partition)."""
+    """The consumer position of one (job, partition), as its last transaction left it."""
 
     transaction: int
     staging: str
@@ -71,7 +75,7 @@ class ChainState:
 
 @dataclass(slots=True)
 class LeaseState:
-    """The present lease: its record, and the last record by which its holder showed that it lives."""
+    """The current lease and its record number. `sign_number` and `sign_us` identify the holder's last activity."""
 
     number: int
     lease: Lease
@@ -81,7 +85,10 @@ class LeaseState:
 
 @dataclass(slots=True)
 class TableState:
-    """A table's columns, the transactions that created it and last changed them, its live files and what added each."""
+    """A table's columns, the transactions that created it and last changed its columns, and its live files.
+
+    `files` maps each path to the transaction that added it.
+    """
 
     schema: tuple[Column, ...]
     created: int
@@ -91,7 +98,7 @@ class TableState:
 
 @dataclass(frozen=True, slots=True)
 class Published:
-    """A snapshot: the publication's number, the last transaction in it, each table's Delta version, the time of it."""
+    """A snapshot: its publication's record number, its last transaction, each table's Delta version, and its time."""
 
     number: int
     through: int
@@ -100,25 +107,31 @@ class Published:
 
 
 def merged_schema(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> tuple[Column, ...] | None:
-    """The columns of both, in the order of `present` and then of `proposed`; None if they do not go together.
+    """Return the columns of `present` followed by the new ones of `proposed`, or None if they are incompatible.
 
-    A column of both must fold alike and have one type, or one of the types that widen into each other.
+    A column in both must have the same merge rule. Its types must be equal, or one must widen to the other, which is
+    then used.
     """
     columns = {column.name: column for column in present}
     for column in proposed:
-        known = columns.setdefault(column.name, column)
-        if known.fold != column.fold:
+        existing = columns.setdefault(column.name, column)
+        if existing.fold != column.fold:
             return None
-        if known.type == column.type or known.type in _WIDENS.get(column.type, ()):
+        if existing.type == column.type or existing.type in _WIDENS.get(column.type, ()):
             continue
-        if column.type not in _WIDENS.get(known.type, ()):
+        if column.type not in _WIDENS.get(existing.type, ()):
             return None
         columns[column.name] = column
     return tuple(columns.values())
 
 
 class LogState:
-    """The state after the records up to `number`."""
+    """The state of the transaction log after the records up to `number`.
+
+    `decided` and `aborted` map staging ids to record numbers. `removed` maps each table to its removed files and their
+    removal times. `pending` holds the commits that are not published yet. Snapshots up to the transaction
+    `forgotten_through` have expired.
+    """
 
     def __init__(self, parameters: Parameters) -> None:
         self.parameters = parameters
@@ -136,16 +149,16 @@ class LogState:
 
     @property
     def published(self) -> Published | None:
-        """The last snapshot."""
+        """The latest snapshot, or None before the first."""
         return self.publications[-1] if self.publications else None
 
     @property
     def published_through(self) -> int:
-        """The last transaction of the last snapshot, 0 before the first."""
+        """The last transaction in the latest snapshot, or 0 before the first."""
         return self.publications[-1].through if self.publications else 0
 
     def published_files(self) -> dict[str, list[str]]:
-        """Table -> its files in the last snapshot, the newest first: the live ones, without what waits for the next."""
+        """Return each table's files in the latest snapshot, newest first, by undoing the pending commits."""
         files = {name: dict.fromkeys(table.files) for name, table in self.tables.items()}
         for record in reversed(self.pending.values()):
             assert isinstance(record.body, Decision), "only decisions are pending"
@@ -157,13 +170,13 @@ class LogState:
 
     @property
     def entries(self) -> int:
-        """About how many things the state holds: what a checkpoint's size grows with."""
+        """The approximate number of items in the state, which determines the size of a checkpoint."""
         files = sum(len(table.files) for table in self.tables.values()) + sum(map(len, self.removed.values()))
         ids = len(self.decided) + len(self.aborted)
         return files + ids + len(self.chains) + len(self.pending) + len(self.publications)
 
     def apply(self, record: Record) -> str | None:
-        """LogState the next record; None when it counts, else the reason why it is void."""
+        """Apply the next record. Return None if it is accepted, otherwise the reason why it is rejected."""
         assert record.number == self.number + 1, (record.number, self.number)
         self.number = record.number
         self.clock_us = max(self.clock_us, record.at_us)
@@ -177,7 +190,7 @@ class LogState:
         return self._abort(record, body)
 
     def why_aborted(self, decision: Decision, number: int) -> str | None:
-        """The reason why `decision` would not count as record `number`, None when it would count."""
+        """Return the reason why `decision` would be rejected as record `number`, or None if it would be accepted."""
         return (
             self._staging_conflict(decision.staging, number)
             or self._chain_conflict(decision.links)
@@ -217,13 +230,13 @@ class LogState:
         for name, change in decision.changes.items():
             table = self.tables.get(name)
             live = (table.files if table else {}).keys()
-            gone = self.removed.get(name, {}).keys()
+            previously_removed = self.removed.get(name, {}).keys()
             added = {file.path for file in change.adds}
             removed = {file.path for file in change.removes}
             if len(added) != len(change.adds) or len(removed) != len(change.removes):
                 return "files"
-            # Each process applies each record, so the keys look for the others among theirs, not Python.
-            if not (live.isdisjoint(added) and gone.isdisjoint(added)) or not live >= removed:
+            # Every process applies every record, so use set operations on the key views instead of a Python loop.
+            if not (live.isdisjoint(added) and previously_removed.isdisjoint(added)) or not live >= removed:
                 return "files"
         return None
 
@@ -242,7 +255,7 @@ class LogState:
             if change.schema:
                 schema = merged_schema(table.schema, change.schema)
                 assert schema is not None, "checked by _schema_conflict"
-                # Two may have made the table at once: then the files of one lack columns.
+                # If two writers created the table concurrently, the files of one may lack columns.
                 if schema != table.schema or len(change.schema) < len(schema):
                     table.schema, table.schema_number = schema, record.number
             for removed in change.removes:
@@ -279,17 +292,19 @@ class LogState:
         return None
 
     def _removed_from_now(self, published: Record) -> None:
-        """What a decision removes is kept from here on for those who have pinned the snapshot before this one."""
+        """Start the retention time of the files that a commit removes, for readers that still use the previous
+        snapshot.
+        """
         assert isinstance(published.body, Decision), "only decisions are pending"
         for name, change in published.body.changes.items():
             for file in change.removes:
-                gone = self.removed.setdefault(name, {})
-                gone.pop(file.path, None)  # it enters at the end, since the oldest ones are in front
-                gone[file.path] = self.clock_us
+                removed_at = self.removed.setdefault(name, {})
+                removed_at.pop(file.path, None)  # Reinsert it at the end, to keep the oldest entries first.
+                removed_at[file.path] = self.clock_us
 
     def _forget_ids(self) -> None:
-        """Drop what has expired: whoever names it is refused for that reason already. Ids are in about the order of
-        their base.
+        """Drop expired staging ids, which are rejected as expired anyway. The ids are roughly in the order of their
+        base.
         """
         for ids in (self.decided, self.aborted):
             for staging in tuple(takewhile(self._is_expired, ids)):
@@ -302,15 +317,16 @@ class LogState:
 
     def _forget_old(self) -> None:
         oldest_us = self.clock_us - self.parameters.snapshots_kept_s * 1_000_000
-        forget = max(0, len(self.publications) - PUBLICATIONS_MAX)
-        # A snapshot is the newest one until the next is published, and kept from then on.
-        while forget < len(self.publications) - 1 and self.publications[forget + 1].at_us < oldest_us:
-            forget += 1
-        if forget:
-            self.forgotten_through = self.publications[forget - 1].through
-            del self.publications[:forget]
+        expired_count = max(0, len(self.publications) - PUBLICATIONS_MAX)
+        # A snapshot's retention time starts when the next one is published.
+        while expired_count < len(self.publications) - 1 and self.publications[expired_count + 1].at_us < oldest_us:
+            expired_count += 1
+        if expired_count:
+            self.forgotten_through = self.publications[expired_count - 1].through
+            del self.publications[:expired_count]
         for name, paths in list(self.removed.items()):
-            # Looked up once: the front of a dict that is being emptied is slower to find with each path that goes.
+            # Collect the paths first: finding the first entry of a dict gets slower with each entry deleted from its
+            # front.
             for path in [path for path, _ in takewhile(lambda item: item[1] < oldest_us, paths.items())]:
                 del paths[path]
             if not paths:

@@ -1,4 +1,4 @@
-"""How far a lake is: what is committed, and what of it readers see."""
+"""Summarize which transactions are committed and which of them are visible to readers."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ __all__ = ["Progress", "progress_of"]
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far a lake is: its last decided transaction and when that was, the last published one, how many decided ones
-    wait to be published, and the (job, partition) that have a chain."""
+    """The last committed transaction and its time, and the last published one.
+
+    `waiting` is the number of commits that are not published yet. `chains` lists each (job, partition) that has a
+    consumer position.
+    """
 
     transaction: int
     transaction_at_us: int | None
@@ -22,7 +25,6 @@ class Progress:
 
 
 def progress_of(log_state: LogState) -> Progress:
-    """How far the lake of `log_state` is."""
     last = log_state.pending[max(log_state.pending)] if log_state.pending else None
     at_us = last.at_us if last else log_state.published.at_us if log_state.published else None
     number = last.number if last else log_state.published_through

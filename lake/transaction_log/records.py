@@ -1,11 +1,14 @@
-"""The records of the transaction log: content and bytes. Specification: docs/internals/transaction-log.md.
+"""The records of the transaction log and their encoding. The specification is docs/internals/transaction-log.md.
 
-A record is one line of JSON that ends with its CRC-32. Record and checkpoint carry a format name and version; this
-module reads version 1 and refuses a newer one, since a rule it does not know may void what it would take for valid.
+A record is one line of JSON that ends with its CRC-32. Records and checkpoints carry a format name and a version. This
+module reads version 1 and rejects newer versions, because an unknown rule might invalidate a record that it would
+accept.
 
-**Delivery**: a record that was cut short or damaged does not decode. **Bounds**: `RECORD_BYTES_MAX` a record,
-`FILES_MAX` files added or removed by one decision, `LINKS_MAX` chains in one decision, `INLINE_STATE_BYTES_MAX` of
-job state within a record."""
+Guarantees: a truncated or damaged record does not decode.
+
+Limits: a record has at most `RECORD_BYTES_MAX`. One commit adds or removes at most `FILES_MAX` files and updates at
+most `LINKS_MAX` consumer positions. Job state of up to `INLINE_STATE_BYTES_MAX` is stored inside the record.
+"""
 
 from __future__ import annotations
 
@@ -58,14 +61,16 @@ FILES_MAX = 100_000
 LINKS_MAX = 10_000
 INLINE_STATE_BYTES_MAX = 16 * KIB
 INLINE_CHANGE_BYTES_MAX = 4 * KIB
-"""Of a state that is kept as what has changed: the next change has it in it again, a larger one is a file once."""
+"""The largest state delta that is stored inline. An inline delta is repeated in the next one; a larger one is written
+once, as a file.
+"""
 
 _SEAL = re.compile(rb',"crc32":"([0-9a-f]{8})"\}\n')
 _SEAL_BYTES = 21
 
 
 class Column(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A column of a table: its name, its Delta primitive type, and for mergeable tables how partial rows fold."""
+    """A table's column: its name, its Delta primitive type and, in a mergeable table, its merge rule (`fold`)."""
 
     name: str
     type: str
@@ -73,7 +78,7 @@ class Column(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class File(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A Parquet file added to a table: path within the table, size in bytes, the Delta protocol's statistics."""
+    """A Parquet file added to a table: its path within the table, its size in bytes and its Delta statistics."""
 
     path: str
     size: int
@@ -81,15 +86,18 @@ class File(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class RemovedFile(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A file that a decision takes out of a table."""
+    """A file that a commit removes from a table."""
 
     path: str
     size: int
 
 
 class Change(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """What a decision does to one table. `schema` is there when it may create the table or add to its columns;
-    `data_change` is false when the rows stay the same (compaction)."""
+    """The effect of a commit on one table.
+
+    `schema` is set if the commit may create the table or change its columns. `data_change` is False if the rows stay
+    the same, as in compaction.
+    """
 
     schema: tuple[Column, ...] | None = None
     adds: tuple[File, ...] = ()
@@ -98,7 +106,7 @@ class Change(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Blob(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Bytes: either inline (base64 in JSON), or a synced file of the lake with its length and CRC-32."""
+    """Bytes that are stored either inline (as base64 in JSON) or in a synced file with a known size and CRC-32."""
 
     inline: bytes | None = None
     path: str | None = None
@@ -107,15 +115,15 @@ class Blob(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class State(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A job's state in one partition: a base, and what changed since, oldest first."""
+    """A job's state in one partition: a base, and the deltas since, oldest first."""
 
     base: Blob | None = None
     deltas: tuple[Blob, ...] = ()
 
 
 class Outbox(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Messages to send after the transaction: `count` of them, numbered from `first`; includes all not yet known as
-    sent.
+    """The `count` messages to send after the transaction, numbered from `first`. It includes all that may still be
+    unsent.
     """
 
     first: int
@@ -124,9 +132,7 @@ class Outbox(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Link(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One step of the chain of a (job, partition): from the transaction it continues to the offset and state it
-    leaves.
-    """
+    """Advances the consumer position of (job, partition) from the transaction `origin` to a new offset and state."""
 
     job: str
     partition: int
@@ -139,9 +145,12 @@ class Link(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Lease(msgspec.Struct, frozen=True, tag="lease", tag_field="kind"):
-    """Who may apply, from this record on. `replaces` is the number of the lease record it follows (0: none yet);
-    its own number is the fencing number. A duration of 0 gives the lease back. `place` and `process` let
-    somebody at the same place see that the holder is dead."""
+    """Grants the right to apply and publish commits, from this record on.
+
+    `replaces` is the number of the previous lease record, or 0. The record's own number is the fencing token. A
+    duration of 0 releases the lease. `place` and `process` let a process on the same machine detect that the holder has
+    died.
+    """
 
     replaces: int
     holder: str
@@ -151,7 +160,7 @@ class Lease(msgspec.Struct, frozen=True, tag="lease", tag_field="kind"):
 
 
 class Decision(msgspec.Struct, frozen=True, tag="decision", tag_field="kind", omit_defaults=True, gc=False):
-    """The commit point of what was staged under an id: changes by table, and a link for each chain it moves on."""
+    """The commit point of the files staged under one id: the changes by table, and the consumer position updates."""
 
     staging: str
     changes: dict[str, Change]
@@ -160,13 +169,13 @@ class Decision(msgspec.Struct, frozen=True, tag="decision", tag_field="kind", om
 
 
 class Abort(msgspec.Struct, frozen=True, tag="abort", tag_field="kind"):
-    """This staging id shall never be decided; its files may go."""
+    """Declares that a staging id will never be committed, so that its files can be deleted."""
 
     staging: str
 
 
 class Publication(msgspec.Struct, frozen=True, tag="publication", tag_field="kind", gc=False):
-    """A snapshot: every counted decision up to `through` is in the tables at these Delta versions, and no later one."""
+    """Publishes a snapshot: these Delta versions contain every accepted commit up to `through`, and no later one."""
 
     lease: int
     through: int
@@ -177,7 +186,10 @@ Body = Lease | Decision | Abort | Publication
 
 
 class Record(msgspec.Struct, frozen=True, gc=False):
-    """One record of the log. `id` is random; `at_us` is the writer's clock, microseconds since 1970 UTC."""
+    """One record of the transaction log.
+
+    `id` is random, and `at_us` is the writer's time in microseconds since 1970.
+    """
 
     format: str
     version: int
@@ -194,19 +206,19 @@ class _Head(msgspec.Struct):
 
 
 T = TypeVar("T")
-"""A struct with the members of `_Head`."""
+"""A struct that has the fields of `_FormatHeader`."""
 
 
 def seal(value: object) -> bytes:
-    """JSON of a struct as one line, with the CRC-32 of everything before `,"crc32"` as its last member."""
+    """Encode a struct as one line of JSON. Its last member is the CRC-32 of everything before `,"crc32"`."""
     text = msgspec.json.encode(value)[:-1]
     return text + b',"crc32":"%08x"}\n' % zlib.crc32(text)
 
 
 def unseal(content: bytes, format: str, type: type[T], name: str) -> T:
-    """The struct in `content`, which is called `name` in errors.
+    """Decode the output of `encode_checksummed()`. `name` identifies the content in error messages.
 
-    StopError: damaged, of another format, or of a newer version.
+    Raise StopError if it is damaged, in another format, or in a newer version.
     """
     match = _SEAL.fullmatch(content[-_SEAL_BYTES:])
     text = content[:-_SEAL_BYTES]
@@ -217,13 +229,13 @@ def unseal(content: bytes, format: str, type: type[T], name: str) -> T:
         )
     text += b"}"
     try:
-        # Each process reads each record, so one pass has to do: what says that it is of another version, or cannot be
-        # decoded, is looked at again.
-        found = msgspec.json.decode(text, type=type)
-        head: Any = found
+        # Every process reads every record, so decode only once. The header is decoded separately only if the version
+        # differs or decoding fails.
+        value = msgspec.json.decode(text, type=type)
+        head: Any = value
         if head.format != format or head.version != VERSION:
             _check_head(msgspec.json.decode(text, type=_Head), format, name)
-        return found
+        return value
     except UNREADABLE as error:
         with suppress(*UNREADABLE):
             _check_head(msgspec.json.decode(text, type=_Head), format, name)
@@ -243,7 +255,7 @@ def _check_head(head: _Head, format: str, name: str) -> None:
 
 
 def encode_record(record: Record) -> bytes:
-    """The record's bytes. LimitError over `RECORD_BYTES_MAX`, `FILES_MAX` or `LINKS_MAX`."""
+    """Encode a record. Raise LimitError if it exceeds `RECORD_BYTES_MAX`, `FILES_MAX` or `LINKS_MAX`."""
     if isinstance(record.body, Decision):
         files = sum(len(change.adds) + len(change.removes) for change in record.body.changes.values())
         if files > FILES_MAX:
@@ -259,7 +271,7 @@ def encode_record(record: Record) -> bytes:
 
 
 def decode_record(content: bytes, number: int) -> Record:
-    """The record that is called `number`. StopError as in `unseal`, or if it says that it is another."""
+    """Decode the record stored as `number`. Raise StopError if it is unreadable or contains a different number."""
     record = unseal(content, RECORD_FORMAT, Record, f"transaction {number}")
     if record.number != number:
         raise StopError(f"transaction {number} says that it is {record.number}; is this file in its place?")

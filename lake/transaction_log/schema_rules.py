@@ -1,15 +1,15 @@
-"""How a table's columns may grow: new ones at the end, and wider types where all files are written anew.
+"""The rules of schema evolution: columns may be added at the end, and types widened if all files are rewritten.
 
-The log's state takes any wider type, and does not know which types a file has. Readers need each live file to have the
-types of its table, so a writer refuses its own decision
+The log's state accepts any wider type and does not know the types in each file. Readers need every live file to have
+its table's types, so a writer rejects its own commit if it:
 
-- when it widens a type and does not remove every file that is live;
-- when it adds files that were staged before the table's columns last changed.
+- widens a type without removing every live file, or
+- adds files that were staged before the table's columns last changed.
 
-A decision is held against the very state that it is going to be applied to, so of two writers that change columns at
-once both may add some, and one of them is refused when types change.
+A commit is checked against exactly the state to which it will be applied. So two concurrent writers can both add
+columns, but one of them is rejected if types change.
 
-**Bounds**: `COLUMNS_MAX` columns a table.
+Limits: a table has at most `COLUMNS_MAX` columns.
 """
 
 from __future__ import annotations
@@ -24,8 +24,11 @@ COLUMNS_MAX = 1000
 
 
 def grown(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> tuple[Column, ...] | None:
-    """`present` in the types of `proposed`, which are the same or wider, then those of `proposed` that are new; None
-    when that cannot be, when two names differ in upper and lower case only, or when there are too many."""
+    """Return the `present` columns with the types of `proposed`, followed by the new columns of `proposed`.
+
+    Return None if a proposed type is neither equal nor wider, two names differ only in case, or there are too many
+    columns.
+    """
     merged = merged_schema(present, proposed)
     if merged is None or len(merged) > COLUMNS_MAX:
         return None
@@ -36,12 +39,12 @@ def grown(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> tuple[Co
 
 
 def widens(present: tuple[Column, ...], columns: tuple[Column, ...]) -> bool:
-    """Whether `columns`, grown from `present`, have one of those in another type."""
+    """Return True if `columns`, which evolved from `present`, change the type of an existing column."""
     return columns[: len(present)] != present
 
 
 def grows_only(log_state: LogState, decision: Decision) -> bool:
-    """Whether `decision`, folded next, leaves its tables with files of the tables' own types."""
+    """Return True if every live file would have its table's types after applying `decision` next."""
     for name, change in decision.changes.items():
         table = log_state.tables.get(name)
         if change.schema is not None:

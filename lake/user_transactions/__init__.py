@@ -1,6 +1,6 @@
-"""People's transactions over several tables: what they change, on which conditions, and how that is committed.
+"""Transactions that user programs run on several tables.
 
-`transaction` collects the changes, `conditions` reads `where`, `rewriting` makes the files that replace others
-(`widened`, where columns get a wider type; `widening` says whether they may),
-`committing` decides and repeats; the two-phase commit below is `lake.transaction`.
+`transaction` collects the changes, `predicates` validates `where` conditions, and `row_deletion` rewrites the files
+that lose rows. `schema_evolution` checks whether a column may be widened, and `table_migration` rewrites the table when
+it is. `commit` commits with retries, using the two-phase commit of `lake.transaction_log`.
 """

@@ -1,14 +1,15 @@
-"""The end of a user's transaction: stage what it changes, commit, and wait until readers see it; or find out who was
-first.
+"""Commit a user's transaction and wait until it is visible, or report the conflict.
 
-1. Rows to remove are looked for in the snapshot, and everything is staged.
-2. The decision is added. When it is refused, an abort of its staging id is recorded, the staged files are deleted,
-   and the same is done again on a newer snapshot - unless the program has read, so that what it writes may be stale.
-3. The transaction is applied, by this process or by who holds the lease, and waited for.
+1. Find the rows to remove in the snapshot, and stage all files.
+2. Append the commit record. If it is rejected, record an abort of the staging id, delete the staged files, and start
+again on a newer snapshot. There is no such retry if the program has read data, because its writes may be stale.
+3. Wait until this process or the leader has applied and published the transaction.
 
-**Delivery**: what is decided counts, whatever comes after; an answer that was lost is settled by the log, or an error
-says that it is not known. **Bounds**: `TRIES_MAX` tries and `timeout_s` until the decision; `PUBLISHED_WITHIN_S` from
-there until readers see it."""
+Guarantees: a committed transaction stays committed, whatever fails later. If the response to a commit is lost, the
+transaction log decides the outcome, or an error says that the outcome is unknown.
+
+Limits: the commit gets `ATTEMPTS_MAX` attempts within `timeout_s`. Publication then gets `PUBLISH_TIMEOUT_S`.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +43,14 @@ _PAUSES = Backoff(0.04, 1.0, jitter=1.0)
 
 
 class ConflictError(RetryError):
-    """Another transaction was first to remove rows' files that this one removes, and nothing of this one counts: run
-    its block again. `tables` are those it is about, `transactions` the others, as far as the log still has them."""
+    """Another transaction has already removed a file from which this transaction removes rows.
+
+    Nothing was committed. Run the transaction's block again, or use `Lake.transact()`, which does so.
+
+    Attributes:
+        tables: The tables in conflict.
+        transactions: The numbers of the other transactions, as far as the transaction log still has them.
+    """
 
     def __init__(self, message: str, tables: tuple[str, ...], transactions: tuple[int, ...]) -> None:
         super().__init__(message)
@@ -53,23 +60,26 @@ class ConflictError(RetryError):
 
 @dataclass(slots=True)
 class Work:
-    """What is to be done to one table: remove rows (those that fulfil one of `conditions`; None: all), then append."""
+    """The edits to one table: remove the rows that match any of `conditions` (None means all rows), then append."""
 
     conditions: list[Condition] | None = field(default_factory=list)
     appended: list[pa.Table] = field(default_factory=list)
 
     def schema(self, *more: pa.Table) -> pa.Schema:
-        """Of the rows that are appended, and `more`. pa.ArrowInvalid, pa.ArrowTypeError: they do not go together."""
+        """Return the common schema of the appended rows and `more`.
+
+        Raise pa.ArrowInvalid or pa.ArrowTypeError if they are incompatible.
+        """
         return _together([rows.slice(0, 0) for rows in (*self.appended, *more)]).schema
 
     def rows(self) -> pa.Table:
-        """All that is appended."""
+        """Return all appended rows as one table."""
         return _together(self.appended)
 
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """A transaction that counts and that readers see: its number, and table -> rows removed."""
+    """The number of a committed and visible transaction, and how many rows it removed from each table."""
 
     number: int
     removed: dict[str, int]
@@ -82,7 +92,7 @@ def _together(tables: Sequence[pa.Table]) -> pa.Table:
 
 
 def _plain(rows: pa.Table) -> pa.Table:
-    """`rows` with values in place of dictionaries, which tables need not share."""
+    """Replace dictionary columns by their values, because tables may have different dictionaries."""
     fields = [
         field.with_type(field.type.value_type) if pa.types.is_dictionary(field.type) else field for field in rows.schema
     ]
@@ -90,59 +100,64 @@ def _plain(rows: pa.Table) -> pa.Table:
 
 
 def pause(tries: int) -> None:
-    """Wait a random time that grows with the `tries` so far, so that those who meet do not meet again."""
+    """Sleep for a random time that grows with the number of attempts, so that writers do not collide again."""
     time.sleep(_PAUSES.after_s(tries))
 
 
 def commit(
     lake: Commits, snapshot: Snapshot, work: Mapping[str, Work], timeout_s: float, *, again: bool
 ) -> Done | None:
-    """Make `work` count and visible; None when it changes nothing. `again`: it may be done on a newer snapshot.
+    """Commit `work` and wait until it is visible. Return None if it changes nothing.
 
-    ConflictError: another transaction was first, and `again` did not help within `timeout_s`. RejectError, RetryError:
-    nothing of it counts. StopError: it counts but is not visible yet, or it is not known whether it counts."""
+    `again` allows retries on a newer snapshot.
+
+    Raises:
+        ConflictError: Another transaction committed first, and retrying was not allowed or did not succeed in time.
+        RejectError, RetryError: Nothing was committed.
+        StopError: The transaction is committed but not visible yet, or its outcome is unknown.
+    """
     deadline_s = time.monotonic() + timeout_s
-    for tries in range(1, TRIES_MAX + 1):
-        found = {
-            table: gone
-            for table, each in work.items()
-            if each.conditions != [] and (gone := removed(snapshot, table, each.conditions)) is not None
+    for attempt in range(1, TRIES_MAX + 1):
+        deletions = {
+            table: deletion
+            for table, edits in work.items()
+            if edits.conditions != [] and (deletion := removed(snapshot, table, edits.conditions)) is not None
         }
-        appends = {table: each.rows() for table, each in work.items() if each.appended}
-        prepared = lake.prepare(appends, removals={table: gone.removal for table, gone in found.items()})
+        appends = {table: edits.rows() for table, edits in work.items() if edits.appended}
+        prepared = lake.prepare(appends, removals={table: deletion.removal for table, deletion in deletions.items()})
         if not prepared.decision.changes:
             return None
         try:
             number = _decided(lake, prepared)
         except AbortedError as error:
             if error.reason == "files":
-                # The other transaction has to be in the snapshot that this one, or its program, begins again with; who
-                # has decided it may be dead.
+                # The next attempt, here or in the user's program, needs a snapshot that contains the other transaction.
+                # Publish it here, because its writer may have died.
                 _published(lake, lake.progress().transaction, time.monotonic() + PUBLISHED_WITHIN_S)
-                if not again or tries == TRIES_MAX or time.monotonic() > deadline_s:
-                    raise _conflict(lake, prepared.decision, snapshot.transaction, tries) from None
+                if not again or attempt == TRIES_MAX or time.monotonic() > deadline_s:
+                    raise _conflict(lake, prepared.decision, snapshot.transaction, attempt) from None
                 snapshot = lake.snapshot(held=False)
-            elif tries == TRIES_MAX or time.monotonic() > deadline_s:
-                raise RetryError(f"{error} ({tries} tries)") from None
-            pause(tries)
+            elif attempt == TRIES_MAX or time.monotonic() > deadline_s:
+                raise RetryError(f"{error} ({attempt} tries)") from None
+            pause(attempt)
         else:
             if not _published(lake, number, time.monotonic() + PUBLISHED_WITHIN_S):
                 raise StopError(
-                    f"transaction {number} counts, but was not made visible within {PUBLISHED_WITHIN_S:g} s; do not "
-                    "run it again; `edgewater lake doctor` tells what holds it up"
+                    f"transaction {number} is committed, but was not visible within {PUBLISHED_WITHIN_S:g} s; do not "
+                    "run it again; `edgewater lake doctor` shows what is blocking it"
                 )
-            return Done(number, {table: gone.rows for table, gone in found.items()})
+            return Done(number, {table: deletion.rows for table, deletion in deletions.items()})
     raise AssertionError("the last try raises")
 
 
 def _decided(lake: Commits, prepared: Prepared) -> int:
-    """The number of the transaction; AbortedError: it does not count, and what was staged for it is deleted."""
-    for tries in range(1, _DECIDE_TRIES_MAX + 1):
+    """Commit and return the transaction's number. Raise AbortedError if it was rejected; its files are then deleted."""
+    for attempt in range(1, _DECIDE_TRIES_MAX + 1):
         try:
             return lake.commit(prepared)
         except RetryError as error:
-            if tries < _DECIDE_TRIES_MAX:
-                pause(tries)
+            if attempt < _DECIDE_TRIES_MAX:
+                pause(attempt)
                 continue
             number = _given_up(lake, prepared)
             if number is None:
@@ -160,21 +175,21 @@ def _decided(lake: Commits, prepared: Prepared) -> int:
 
 
 def _given_up(lake: Commits, prepared: Prepared) -> int | None:
-    """None when it is settled that the transaction never counts; its number when it does after all."""
+    """Abort the transaction and return None, or return its number if it turns out to be committed."""
     try:
         return lake.abort(prepared)
     except RetryError as error:
         raise StopError(
-            f"it is not known whether the transaction staged as {prepared.decision.staging} counts ({error}); before "
-            "you run it again, look for it in `edgewater lake log`"
+            f"it is not known whether the transaction staged as {prepared.decision.staging} was committed ({error}); "
+            "before you run it again, look for it in `edgewater lake log`"
         ) from error
 
 
 def _published(lake: Commits, number: int, deadline_s: float) -> bool:
-    """Whether readers see transaction `number` before the monotonic clock shows `deadline_s`."""
+    """Return True if transaction `number` becomes visible before the monotonic time `deadline_s`."""
     wait_s = 0.002
     while True:
-        with suppress(RetryError):  # not now; it is asked again until the deadline
+        with suppress(RetryError):  # Retried until the deadline.
             if lake.publish() >= number:
                 return True
         if time.monotonic() > deadline_s:
@@ -184,7 +199,10 @@ def _published(lake: Commits, number: int, deadline_s: float) -> bool:
 
 
 def settled(lake: Commits) -> None:
-    """Commit what workers hold, and have readers see it. RetryError: not now."""
+    """Commit the workers' uncommitted rows and wait until they are published.
+
+    Raise RetryError if that fails for now.
+    """
     lake.settle()
     number = lake.progress().transaction
     if not _published(lake, number, time.monotonic() + PUBLISHED_WITHIN_S):
@@ -192,21 +210,25 @@ def settled(lake: Commits) -> None:
 
 
 def _conflict(lake: Commits, decision: Decision, since: int, tries: int) -> ConflictError:
-    """Who removed what `decision` removes, after transaction `since`."""
-    wanted = {table: {file.path for file in change.removes} for table, change in decision.changes.items()}
+    """Build an error that names the transactions after `since` that removed the same files as `decision`."""
+    removed_paths = {table: {file.path for file in change.removes} for table, change in decision.changes.items()}
     tables, others = set[str](), set[int]()
     for record, reason in lake.records():
         if reason is not None or record.number <= since or not isinstance(record.body, Decision):
             continue
         for table, change in record.body.changes.items():
-            if wanted.get(table, set()) & {file.path for file in change.removes}:
+            if removed_paths.get(table, set()) & {file.path for file in change.removes}:
                 tables.add(table)
                 others.add(record.number)
-    named = ", ".join(sorted(tables)) or "one of " + ", ".join(sorted(table for table in wanted if wanted[table]))
-    by = f"transaction {', '.join(map(str, sorted(others)))}" if others else "a transaction that the log has no more"
+    table_names = ", ".join(sorted(tables)) or "one of " + ", ".join(
+        sorted(table for table in removed_paths if removed_paths[table])
+    )
+    culprits = (
+        f"transaction {', '.join(map(str, sorted(others)))}" if others else "a transaction that is no longer in the log"
+    )
     return ConflictError(
-        f"rows of table {named} that this transaction removes were changed by {by} since it began, and nothing of it "
-        f"counts ({tries} {'try' if tries == 1 else 'tries'}); run its block again",
+        f"rows of table {table_names} that this transaction removes were changed by {culprits} since it began, "
+        f"so nothing was committed ({tries} {'try' if tries == 1 else 'tries'}); run its block again",
         tuple(sorted(tables)),
         tuple(sorted(others)),
     )

@@ -1,13 +1,14 @@
-"""What a `where` may be: one condition in DuckDB's SQL over a row's own columns; and which files it can match.
+"""Validate a `where` condition, and find the files that may have matching rows.
 
-It is taken apart by DuckDB's own parser, so that nothing but one expression gets through, whatever the text says: no
-second statement, no subquery, no function that has an effect or gives another value each time. Then it is bound to the
-table's columns. All of that comes before anything is staged.
+A condition is one DuckDB expression over the columns of a row. DuckDB's own parser checks it, so that no text can add a
+second statement, a subquery, or a volatile function. It is then bound to the table's columns. All of this happens
+before anything is staged, and DuckDB reads no file for it.
 
-Files are chosen by their statistics: comparisons of a column with a constant, BETWEEN and IN, below any AND and OR,
-become conditions on the file's lowest and highest values. Whatever else stands in it may match anything.
+Files are pruned by their statistics. Comparisons of a column with a constant, BETWEEN and IN, combined by AND and OR,
+become conditions on each file's minimum and maximum. Any other expression is assumed to match every file.
 
-**Delivery**: pure but for DuckDB, which reads nothing here. **Bounds**: `CHARACTERS_MAX` of text."""
+Limits: a condition has at most `CHARACTERS_MAX` characters.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +26,7 @@ from edgewater.errors import LimitError, RejectError, quoted
 from lake.query.engine import Relation, asking
 from lake.query.syntax_tree import nodes_of
 from lake.tables.schema import arrow_schema
-from lake.tables.sql_quoting import identifier as _name
+from lake.tables.sql_quoting import identifier
 from lake.transaction_log.records import Column
 
 __all__ = ["CHARACTERS_MAX", "Condition", "condition", "matchable"]
@@ -58,7 +59,7 @@ Tree = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A condition that was found good for `table`: its text, the values of its `?`, and DuckDB's tree of it."""
+    """A validated condition on `table`: its SQL, the values of its `?` parameters, and DuckDB's syntax tree."""
 
     table: str
     sql: str
@@ -66,36 +67,40 @@ class Condition:
     tree: Tree
 
     def explained(self, error: RejectError) -> RejectError:
-        """`error`, which evaluating it has raised, in words about the condition."""
+        """Return an error that names this condition as the cause of `error`."""
         return _explained(self.table, self.sql, str(error))
 
 
 def condition(table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...]) -> Condition:
-    """`where` over `columns` of `table`. RejectError: it is no condition, or none that these columns can answer."""
+    """Parse `where`, and bind it to the `columns` of `table`.
+
+    Raise RejectError if it is not a valid condition on them.
+    """
     if not isinstance(where, str):
-        raise RejectError(f"where is a condition as text, this is {quoted(where)}")
+        raise RejectError(f"where must be a condition as a string, not {quoted(where)}")
     if parameters and re.search(r"\$\w", where):
         raise _explained(table, where, "its parameters are numbered with $; write ? for each, in order")
     if len(where) > CHARACTERS_MAX:
         raise LimitError("characters of a condition", len(where), CHARACTERS_MAX, "give its values as parameters")
-    with asking([Relation(table, columns, [])]) as ask:
-        parsed = json.loads(_value(ask("SELECT json_serialize_sql(?)", [f"SELECT (\n{where}\n)"])))
+    with asking([Relation(table, columns, [])]) as query:
+        parsed = json.loads(_value(query("SELECT json_serialize_sql(?)", [f"SELECT (\n{where}\n)"])))
         if parsed["error"]:
             raise _explained(table, where, str(parsed["error_message"]))
         tree = _one_expression(parsed["statements"])
         if tree is None:
             raise _explained(table, where, "it is more than one expression")
-        if refused := next((node["class"] for node in nodes_of(tree) if node.get("class") in _REFUSED), None):
-            raise _explained(table, where, f"it {_REFUSED[refused]}")
+        if forbidden := next((node["class"] for node in nodes_of(tree) if node.get("class") in _REFUSED), None):
+            raise _explained(table, where, f"it {_REFUSED[forbidden]}")
         names = sorted({str(node["function_name"]).lower() for node in nodes_of(tree) if node.get("function_name")})
-        if names and (volatile := ask(_VOLATILE, [names])).num_rows:
+        if names and (volatile := query(_VOLATILE, [names])).num_rows:
             raise _explained(
-                table, where, f"the function {_value(volatile)} gives another value each time, or has an effect"
+                table, where, f"the function {_value(volatile)} is not deterministic, or has a side effect"
             )
         try:
-            # In a WHERE, so that DuckDB refuses what has no place in one; in a SELECT, for its type.
-            ask(f"SELECT 1 FROM {_name(table)} WHERE (\n{where}\n)", parameters)  # noqa: S608 - one expression
-            typed = ask(f"SELECT (\n{where}\n) FROM {_name(table)}", parameters)  # noqa: S608 - one expression
+            # Bind it in a WHERE clause, so that DuckDB rejects what is not allowed there, and in a SELECT list, to get
+            # its type.
+            query(f"SELECT 1 FROM {identifier(table)} WHERE (\n{where}\n)", parameters)  # noqa: S608 - one expression
+            typed = query(f"SELECT (\n{where}\n) FROM {identifier(table)}", parameters)  # noqa: S608 - one expression
         except RejectError as error:
             raise _explained(table, where, str(error)) from None
     if typed.schema[0].type != pa.bool_():
@@ -103,68 +108,68 @@ def condition(table: str, where: str, parameters: Sequence[object], columns: tup
     return Condition(table, where, tuple(parameters), tree)
 
 
-def matchable(given: Condition, columns: tuple[Column, ...], files: pa.Table) -> pa.Table:
-    """Those of `files` (`delta.files_at`) that may have rows for which the condition holds, by their statistics."""
-    found = _Bounds(given, columns, files)
-    where = found.of(given.tree)
-    if not found.used:
+def matchable(predicate: Condition, columns: tuple[Column, ...], files: pa.Table) -> pa.Table:
+    """Return the `files` (see `delta.read_file_list()`) whose statistics allow a row that matches the predicate."""
+    translator = _Bounds(predicate, columns, files)
+    where = translator.of(predicate.tree)
+    if not translator.used:
         return files
-    held = [Column("path", "string")]
+    statistic_columns = [Column("path", "string")]
     rows = {"path": files["path"].cast(pa.string())}
-    for name, column in found.used.items():
-        held.append(Column(name, column.type))
+    for name, column in translator.used.items():
+        statistic_columns.append(Column(name, column.type))
         rows[name] = files[name].cast(arrow_schema([column]).field(0).type)
-    values = {identifier: given.parameters[int(identifier) - 1] for identifier in found.identifiers}
-    with asking([Relation("files", tuple(held), None, rows=pa.table(rows))]) as ask:
-        wanted = json.loads(_value(ask("SELECT json_serialize_sql(?)", ["SELECT path FROM files WHERE true"])))
-        wanted["statements"][0]["node"]["where_clause"] = where
+    values = {parameter_id: predicate.parameters[int(parameter_id) - 1] for parameter_id in translator.identifiers}
+    with asking([Relation("files", tuple(statistic_columns), None, rows=pa.table(rows))]) as query:
+        statement = json.loads(_value(query("SELECT json_serialize_sql(?)", ["SELECT path FROM files WHERE true"])))
+        statement["statements"][0]["node"]["where_clause"] = where
         try:
-            sql = _value(ask("SELECT json_deserialize_sql(?)", [json.dumps(wanted)]))
-            paths = ask(sql, values)["path"]
+            sql = _value(query("SELECT json_deserialize_sql(?)", [json.dumps(statement)]))
+            paths = query(sql, values)["path"]
         except RejectError:
-            return files  # a bound that cannot be compared with the constant leaves nothing out
+            return files  # A bound that cannot be compared with the constant prunes nothing.
     return files.filter(pc.is_in(rows["path"], paths.combine_chunks().cast(pa.string())))
 
 
-def _value(answer: pa.Table) -> str:
-    return str(answer.column(0)[0].as_py())
+def _value(result: pa.Table) -> str:
+    return str(result.column(0)[0].as_py())
 
 
 def _explained(table: str, where: str, reason: str) -> RejectError:
     reason = reason.removeprefix("the query failed: ")
-    # Its place is told by a line of what was built around it: the condition begins on the second.
+    # DuckDB counts lines in the wrapping statement, where the condition starts on line 2.
     reason = re.sub(r"\nLINE (\d+):", lambda match: f"\nLINE {int(match[1]) - 1}:", reason)
     return RejectError(f"the condition {quoted(where)} on table {table} cannot be used: {reason}")
 
 
 def _one_expression(statements: Sequence[Tree]) -> Tree | None:
-    """The tree of the only expression that is selected, from nothing, by the only statement."""
+    """Return the expression's tree if `statements` is exactly one `SELECT <expression>`, otherwise None."""
     if len(statements) != 1:
         return None
     node = statements[0]["node"]
-    plain = node["type"] == "SELECT_NODE" and node["from_table"]["type"] == "EMPTY"
-    rest = any(
+    is_bare_select = node["type"] == "SELECT_NODE" and node["from_table"]["type"] == "EMPTY"
+    has_clauses = any(
         node.get(part) for part in ("where_clause", "group_expressions", "having", "qualify", "sample", "modifiers")
     )
-    if not plain or rest or len(node["select_list"]) != 1 or (node.get("cte_map") or {}).get("map"):
+    if not is_bare_select or has_clauses or len(node["select_list"]) != 1 or (node.get("cte_map") or {}).get("map"):
         return None
     return dict(node["select_list"][0])
 
 
 class _Bounds:
-    """Makes conditions on files' lowest and highest values out of a condition on rows."""
+    """Translates a condition on rows into a condition on the files' minimum and maximum values."""
 
-    def __init__(self, given: Condition, columns: tuple[Column, ...], files: pa.Table) -> None:
+    def __init__(self, predicate: Condition, columns: tuple[Column, ...], files: pa.Table) -> None:
         self.used: dict[str, Column] = {}
-        """Name of the statistic -> the column that it is of."""
+        """The statistics that the translated condition reads, each with the column that it describes."""
         self.identifiers: set[str] = set()
-        """The parameters that the conditions name."""
-        self._given = given
+        """The parameters that the translated condition refers to."""
+        self._given = predicate
         self._columns = {column.name.lower(): column for column in columns}
         self._statistics = set(files.column_names)
 
     def of(self, tree: Tree) -> Tree:
-        """The condition that each file fulfils which may have a row that fulfils `tree`."""
+        """Return a condition that is true for every file that may have a row matching `tree`."""
         kind = tree["type"]
         if kind in ("CONJUNCTION_AND", "CONJUNCTION_OR"):
             return {**tree, "alias": "", "children": [self.of(child) for child in tree["children"]]}
@@ -206,32 +211,36 @@ class _Bounds:
     def _column(self, tree: Tree) -> Column | None:
         if tree.get("class") != "COLUMN_REF":
             return None
-        *before, name = tree["column_names"]
-        if [part.lower() for part in before] not in ([], [self._given.table]):
+        *qualifiers, name = tree["column_names"]
+        if [part.lower() for part in qualifiers] not in ([], [self._given.table]):
             return None
         return self._columns.get(name.lower())
 
     def _comparable(self, column: Column, value: Tree) -> bool:
-        """Whether a column and a constant are compared in the column's own order: DuckDB casts one to the other's
-        type, and text cast to numbers, or numbers to booleans, has another.
+        """Return True if DuckDB compares the column with the constant in the column's own sort order.
+
+        DuckDB casts one side to the other's type. Text that is cast to a number, or a number cast to a boolean, sorts
+        differently.
         """
-        kind, held = value.get("class"), None
+        kind, argument = value.get("class"), None
         if kind == "PARAMETER":
-            held = self._parameter(value["identifier"])
+            argument = self._parameter(value["identifier"])
         if column.type == "string":
-            return isinstance(held, str) or (kind == "CONSTANT" and _literal(value) == "STRING")
+            return isinstance(argument, str) or (kind == "CONSTANT" and _literal(value) == "STRING")
         if column.type in _NUMBERS:
-            is_number = isinstance(held, int | float) and not isinstance(held, bool)
+            is_number = isinstance(argument, int | float) and not isinstance(argument, bool)
             return is_number or (kind == "CONSTANT" and _literal(value) in ("INTEGER", "NUMERIC"))
         if column.type in _TIMES:
             if kind == "PARAMETER":
-                return isinstance(held, date | datetime | str)
+                return isinstance(argument, date | datetime | str)
             return not any(node.get("class") in ("COLUMN_REF", "PARAMETER", "LAMBDA_REF") for node in nodes_of(value))
         return False
 
-    def _parameter(self, identifier: str) -> object:
-        known: Mapping[str, object] = {str(at): value for at, value in enumerate(self._given.parameters, start=1)}
-        return known.get(identifier)
+    def _parameter(self, parameter_id: str) -> object:
+        by_position: Mapping[str, object] = {
+            str(position): value for position, value in enumerate(self._given.parameters, start=1)
+        }
+        return by_position.get(parameter_id)
 
 
 def _literal(value: Tree) -> str:

@@ -1,11 +1,13 @@
-"""Removing rows: which files of a snapshot have them, and what of these files stays.
+"""Delete rows by copy-on-write: find the files that have matching rows, and stream the rows that remain.
 
-A file whose rows all match goes as it is; of a file where some do, the others are written to new files; a file without
-a match is not touched. Files are chosen by their statistics first, then DuckDB counts the matches, then what stays is
-streamed; before a decision can name the new files, their rows are held against the count.
+A file in which every row matches is simply removed. A file in which some rows match is replaced by new files with the
+other rows. Files are first pruned by their statistics, and then DuckDB counts the matches. The number of remaining rows
+is checked against that count before the new files can be committed.
 
-**Delivery**: reads only; `staging.stage` writes what `Removal.rest` yields. **Bounds**: memory is that of one new file,
-of about `ROWS_MAX` rows or `BYTES_MAX`, and of the list of the table's files."""
+This module only reads. `staging.stage()` writes the rows that `Removal.rest` yields.
+
+Limits: memory holds the table's file list and one new file, of about `ROWS_MAX` rows or `BYTES_MAX`.
+"""
 
 from __future__ import annotations
 
@@ -39,23 +41,27 @@ _FILE = "file it is in"
 
 @dataclass(frozen=True, slots=True)
 class Removed:
-    """What conditions take out of a table: for `stage`, and the number of rows."""
+    """The change that deletes rows from a table, and the number of rows deleted."""
 
     removal: Removal
     rows: int
 
 
 def choosing_columns(columns: tuple[Column, ...]) -> tuple[Column, ...]:
-    """The columns by which rows may be chosen: of partial rows the keys, since only they stay when rows are folded."""
+    """Return the columns that a condition may use. For partial rows these are the keys, since merging changes the
+    others.
+    """
     if not is_mergeable(columns):
         return columns
     return tuple(Column(column.name, column.type) for column in columns if column.fold == "key")
 
 
 def removed(snapshot: Snapshot, table: str, conditions: Sequence[Condition] | None) -> Removed | None:
-    """What is removed from `table` when rows that fulfil any of `conditions` (None: all rows) go; None: nothing.
+    """Plan the deletion of the rows that match any of `conditions` (None means all rows). Return None if no row
+    matches.
 
-    RejectError: a condition fails on a value in the table, or the snapshot is not kept any more."""
+    Raise RejectError if a condition fails on a value in the table, or if the snapshot has expired.
+    """
     if table not in snapshot.tables:
         return None
     files = snapshot.file_list(table)
@@ -67,11 +73,11 @@ def removed(snapshot: Snapshot, table: str, conditions: Sequence[Condition] | No
     if not files.num_rows:
         return None
     counts = [matches[path] for path in files["path"].to_pylist()]
-    partly = files.filter(pc.less(pa.array(counts, pa.int64()), files["num_records"].cast(pa.int64())))
+    partly_matched = files.filter(pc.less(pa.array(counts, pa.int64()), files["num_records"].cast(pa.int64())))
     total = sum(matches.values())
-    rest_rows = int(pc.sum(files["num_records"]).as_py()) - total
-    rest = _rest(snapshot, table, partly, conditions, rest_rows) if partly.num_rows else ()
-    return Removed(Removal(_records(files), rest), total)
+    remaining_count = int(pc.sum(files["num_records"]).as_py()) - total
+    remaining = _rest(snapshot, table, partly_matched, conditions, remaining_count) if partly_matched.num_rows else ()
+    return Removed(Removal(_records(files), remaining), total)
 
 
 def _records(files: pa.Table) -> tuple[RemovedFile, ...]:
@@ -80,34 +86,34 @@ def _records(files: pa.Table) -> tuple[RemovedFile, ...]:
 
 
 def _matches(snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[Condition]) -> dict[str, int]:
-    """Path -> rows that fulfil one of the conditions, of the files that have such rows."""
+    """Return the number of matching rows by file path, for the files that have any."""
     if not files.num_rows:
         return {}
     columns = choosing_columns(snapshot.stored_columns(table))
-    paths = {path for each in conditions for path in matchable(each, columns, files)["path"].to_pylist()}
-    chosen = files.filter(pc.is_in(files["path"].cast(pa.string()), pa.array(sorted(paths), pa.string())))
-    if not chosen.num_rows:
+    paths = {path for predicate in conditions for path in matchable(predicate, columns, files)["path"].to_pylist()}
+    candidates = files.filter(pc.is_in(files["path"].cast(pa.string()), pa.array(sorted(paths), pa.string())))
+    if not candidates.num_rows:
         return {}
-    where = " OR ".join(f"(\n{each.sql}\n)" for each in conditions)
+    where = " OR ".join(f"(\n{predicate.sql}\n)" for predicate in conditions)
     if any("://" in file for file in snapshot.files(table)[:1]):
-        return _matches_one_by_one(snapshot, table, chosen, where, conditions)
-    relation = snapshot.stored(table, chosen, _FILE)
+        return _matches_one_by_one(snapshot, table, candidates, where, conditions)
+    relation = snapshot.stored(table, candidates, _FILE)
     sql = f'SELECT "{_FILE}" AS file, count(*) AS rows FROM {stored_as(relation)} WHERE {where} GROUP BY ALL'  # noqa: S608
-    found = _asked(relation, sql, conditions).to_pylist()
-    return {str(row["file"]).replace("\\", "/").rpartition("/")[2]: int(row["rows"]) for row in found}
+    counts = _asked(relation, sql, conditions).to_pylist()
+    return {str(row["file"]).replace("\\", "/").rpartition("/")[2]: int(row["rows"]) for row in counts}
 
 
 def _matches_one_by_one(
     snapshot: Snapshot, table: str, files: pa.Table, where: str, conditions: Sequence[Condition]
 ) -> dict[str, int]:
-    """The same where files are not read by DuckDB itself, which then cannot tell each row's file."""
-    found = {}
-    for at, path in enumerate(files["path"].to_pylist()):
-        relation = snapshot.stored(table, files.slice(at, 1))
+    """Count matches with one query per file. For an object store, DuckDB cannot report which file a row came from."""
+    counts = {}
+    for index, path in enumerate(files["path"].to_pylist()):
+        relation = snapshot.stored(table, files.slice(index, 1))
         sql = f"SELECT count(*) AS rows FROM {stored_as(relation)} WHERE {where}"  # noqa: S608
         if rows := _asked(relation, sql, conditions)["rows"][0].as_py():
-            found[str(path)] = int(rows)
-    return found
+            counts[str(path)] = int(rows)
+    return counts
 
 
 def _asked(relation: Relation, sql: str, conditions: Sequence[Condition]) -> pa.Table:
@@ -118,21 +124,23 @@ def _asked(relation: Relation, sql: str, conditions: Sequence[Condition]) -> pa.
 
 
 def _parameters(conditions: Sequence[Condition]) -> list[object]:
-    return [value for each in conditions for value in each.parameters]
+    return [value for predicate in conditions for value in predicate.parameters]
 
 
 def _rest(
     snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[Condition], rows: int
 ) -> Iterator[pa.Table]:
-    """The rows of `files` that fulfil none of the conditions, in order, a new file's rows at a time."""
+    """Yield the rows of `files` that match no condition, in order, in one chunk per new file."""
     relation = snapshot.stored(table, files)
     columns = ", ".join(identifier(column.name) for column in relation.columns)
-    where = " AND ".join(f"(\n{each.sql}\n) IS NOT TRUE" for each in conditions)
+    where = " AND ".join(f"(\n{predicate.sql}\n) IS NOT TRUE" for predicate in conditions)
     sql = f"SELECT {columns} FROM {stored_as(relation)} WHERE {where}"  # noqa: S608 - checked conditions, quoted names
-    seen = 0
-    with answering([relation], sql, _parameters(conditions), batch_rows=_BATCH_ROWS) as answer:
-        for held in portions(answer, answer.schema, ROWS_MAX, BYTES_MAX):
-            seen += held.num_rows
-            yield fitted(held, relation.columns, table)
-    if seen != rows:
-        raise RetryError(f"table {table}: {seen} rows would stay of {files.num_rows} files, {rows} were counted before")
+    row_count = 0
+    with answering([relation], sql, _parameters(conditions), batch_rows=_BATCH_ROWS) as result:
+        for chunk in portions(result, result.schema, ROWS_MAX, BYTES_MAX):
+            row_count += chunk.num_rows
+            yield fitted(chunk, relation.columns, table)
+    if row_count != rows:
+        raise RetryError(
+            f"table {table}: {row_count} rows would stay of {files.num_rows} files, {rows} were counted before"
+        )

@@ -1,9 +1,9 @@
-"""Whether a column may get a wider type: all files of its table are then written anew (see `evolved_tables`).
+"""Check whether a column's type may be widened, which rewrites all files of its table (see `table_migration.py`).
 
-Plain readers need each file to have its table's types (docs/adr/0005-lake-tables.md). `long` becomes
-`double` only where every value in the table has an exact one.
+Other Delta readers need every file to have its table's types (docs/adr/0005-lake-tables.md). A `long` column becomes
+`double` only if every value in it can be represented exactly.
 
-**Bounds**: a table of at most `WIDENED_BYTES_MAX` of files.
+Limits: the table's files may total at most `WIDENED_BYTES_MAX`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from edgewater.limits import MIB
 from lake.query.engine import run
 from lake.query.raw_rows import stored_as
 from lake.snapshot import Snapshot
-from lake.tables.sql_quoting import identifier as _name
+from lake.tables.sql_quoting import identifier
 
 __all__ = ["WIDENED_BYTES_MAX", "check_widening"]
 
@@ -25,35 +25,40 @@ WIDENED_BYTES_MAX = 1024 * MIB
 _EXACT_MAX = 1 << 53
 
 
-def check_widening(snapshot: Snapshot, table: str, wider: Mapping[str, str], gone: Collection[str] = ()) -> None:
-    """RejectError: the files of `table`, of which those at the paths `gone` are taken out, cannot be written anew with
-    the columns in `wider` (name -> type)."""
+def check_widening(
+    snapshot: Snapshot, table: str, wider: Mapping[str, str], removed_paths: Collection[str] = ()
+) -> None:
+    """Raise RejectError if `table` cannot be rewritten with the types in `wider` (column name -> type).
+
+    `removed_paths` are the files that the same transaction removes.
+    """
     if table not in snapshot.tables:
-        return  # made by a transaction that is not applied yet: what its rows have is seen when they are written anew
+        # The transaction that created the table is not applied yet. Its values are checked when they are rewritten.
+        return
     files = snapshot.file_list(table)
-    if gone and set(files["path"].to_pylist()) == set(gone):
-        return  # what is replaced altogether need not be read
+    if removed_paths and set(files["path"].to_pylist()) == set(removed_paths):
+        return  # A table that is replaced entirely need not be read.
     size = int(pc.sum(files["size_bytes"], min_count=0).as_py()) if files.num_rows else 0
     if size > WIDENED_BYTES_MAX:
         raise LimitError(
-            f"bytes of table {table}, which would be written anew for {', '.join(wider)} to be {_kinds(wider)},",
+            f"bytes of table {table}, which would be rewritten for {', '.join(wider)} to be {_kinds(wider)},",
             size,
             WIDENED_BYTES_MAX,
             "send the type that the table has, or another column or stream",
         )
     types = {column.name: column.type for column in snapshot.stored_columns(table)}
-    doubtful = [name for name, kind in wider.items() if kind == "double" and types.get(name) == "long"]
-    if not doubtful or not files.num_rows:
+    inexact_columns = [name for name, kind in wider.items() if kind == "double" and types.get(name) == "long"]
+    if not inexact_columns or not files.num_rows:
         return
     relation = snapshot.stored(table, files)
-    ends = ", ".join(f"min({_name(name)}), max({_name(name)})" for name in doubtful)
-    found = run([relation], f"SELECT {ends} FROM {stored_as(relation)}").arrow()  # noqa: S608 - quoted
-    for index, name in enumerate(doubtful):
-        low, high = found.column(2 * index)[0].as_py(), found.column(2 * index + 1)[0].as_py()
+    extremes_sql = ", ".join(f"min({identifier(name)}), max({identifier(name)})" for name in inexact_columns)
+    extremes = run([relation], f"SELECT {extremes_sql} FROM {stored_as(relation)}").arrow()  # noqa: S608 - quoted
+    for index, name in enumerate(inexact_columns):
+        low, high = extremes.column(2 * index)[0].as_py(), extremes.column(2 * index + 1)[0].as_py()
         if low is not None and (low < -_EXACT_MAX or high > _EXACT_MAX):
             raise RejectError(
-                f"column {quoted(name)} of table {table} is long (int64) and has values from {low} to {high}, of which "
-                "double has not all beyond 2^53; these rows have double: send whole numbers, or another column"
+                f"column {quoted(name)} of table {table} is long (int64) and has values from {low} to {high}; double "
+                "is not exact beyond 2^53, and these rows have double: send integers, or another column"
             )
 
 

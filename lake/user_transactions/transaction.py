@@ -1,13 +1,15 @@
-"""Transactions for people's own programs: append to, overwrite and delete from several tables, all or nothing.
+"""Transactions for user programs: append to, overwrite and delete from several tables, all or nothing.
 
-What a block does is recorded, and done when it ends (see `committing`). What it reads, and what it removes, is looked
-for in the snapshot that it began with, and in what it has appended itself. Rows that a worker holds for its next
-transaction are committed first, where a block reads or removes any.
+Changes are recorded during the `with` block and committed when it ends (see `commit.py`). Queries see the snapshot that
+the transaction started with. Deletions apply to that snapshot and to the transaction's own earlier appends. If a block
+reads or deletes rows, the workers' uncommitted rows are committed first.
 
-**Delivery**: snapshot isolation, the first to commit wins. An exception in the block, or `kill -9` before the decision,
-changes nothing; after it, whoever applies next makes it visible. **Bounds**: `APPENDED_BYTES_MAX` of rows are held
-until the block ends; what stays of a file is streamed (see `rewriting`); `committing.TRIES_MAX` tries and `timeout_s`
-against others."""
+Guarantees: transactions have snapshot isolation, and the first to commit wins. An exception in the block, or `kill -9`
+before the commit, changes nothing. After the commit, the next process that publishes makes the transaction visible.
+
+Limits: up to `APPENDED_BYTES_MAX` of appended rows are held in memory until the block ends. Rewritten files are
+streamed (see `row_deletion.py`). Conflicts are retried at most `commit.ATTEMPTS_MAX` times within `timeout_s`.
+"""
 
 from __future__ import annotations
 
@@ -39,13 +41,20 @@ APPENDED_BYTES_MAX = 4096 * MIB
 
 
 class Transaction:
-    """A transaction under way; make it with `Lake.transaction`, in a `with` block."""
+    """An atomic change to one or more tables. Use it once, as `with lake.transaction() as transaction:`.
+
+    The changes are committed at the end of the block, which can raise:
+
+    - ConflictError: Another transaction changed the same files first. Nothing was committed; run the block again.
+    - RejectError or RetryError: Nothing was committed.
+    - StopError: The transaction is committed but not visible yet, or its outcome is unknown. The message says which.
+    """
 
     def __init__(self, lake: Commits, timeout_s: float) -> None:
         self.number: int | None = None
-        """The transaction's number after the block; None before, and when there was nothing to change."""
+        """The transaction's number after the block. It is None before that, and if there was nothing to change."""
         self.removed: dict[str, int] = {}
-        """After the block: table -> how many rows were removed from it."""
+        """The number of rows removed from each table, available after the block."""
         self._lake = lake
         self._timeout_s = timeout_s
         self._snapshot: Snapshot | None = None
@@ -56,75 +65,99 @@ class Transaction:
 
     def __enter__(self) -> Self:
         if self._snapshot is not None:
-            raise RejectError("a transaction is used once; begin another")
+            raise RejectError("a transaction can be used only once; begin another")
         self._snapshot = self._lake.snapshot()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        snapshot, self._is_over = self._begun(), True
+        snapshot = self._begun()
+        self._is_over = True
         if kind is not None:
             return
-        done = commit(self._lake, snapshot, self._work, self._timeout_s, again=not self._has_read)
-        if done is not None:
-            self.number, self.removed = done.number, done.removed
+        result = commit(self._lake, snapshot, self._work, self._timeout_s, again=not self._has_read)
+        if result is not None:
+            self.number, self.removed = result.number, result.removed
 
     def append(self, table: str, rows: pa.Table) -> None:
-        """Add `rows` to `table`, which is made if there is none. RejectError naming what does not fit."""
-        fitting = self._fitting(table, rows)
-        self._bytes += fitting.nbytes
+        """Append `rows` to `table`, which is created if it does not exist.
+
+        Raises:
+            RejectError: The rows do not conform to the table's schema. The message names the column.
+            LimitError: The transaction would hold more than 4 GiB of rows.
+        """
+        conformed = self._fitting(table, rows)
+        self._bytes += conformed.nbytes
         if self._bytes > APPENDED_BYTES_MAX:
             raise LimitError(
                 "bytes of rows in one transaction", self._bytes, APPENDED_BYTES_MAX, "append in several transactions"
             )
-        self._of(table).appended.append(fitting)
+        self._of(table).appended.append(conformed)
 
     def delete(self, table: str, where: str, parameters: Sequence[object] = ()) -> None:
-        """Remove the rows of `table` for which the condition `where` is true (DuckDB's SQL over its columns, with `?`
-        for `parameters`), among those of the snapshot that the transaction began with and those appended before.
+        """Delete matching rows, both from the transaction's snapshot and from its own earlier appends.
 
-        RejectError: there is no such table, or `where` is no condition over its columns."""
-        begun, work = self._begun(), self._work.get(table)
-        # A table that this transaction makes is known by what was appended to it.
-        known = begun.columns(table) if work is None or not work.appended else columns_of(work.schema(), table)
-        given = self._condition(table, where, parameters, known)
+        Args:
+            table: The table's name.
+            where: A condition on the table's columns, in DuckDB's SQL.
+            parameters: A value for each `?` in `where`.
+
+        Raises:
+            RejectError: The table does not exist, or `where` is not a valid condition on its columns.
+        """
+        snapshot = self._begun()
+        edits = self._work.get(table)
+        # A table that this transaction creates has the columns of the rows appended to it.
+        columns = snapshot.columns(table) if edits is None or not edits.appended else columns_of(edits.schema(), table)
+        predicate = self._condition(table, where, parameters, columns)
         self._settle()
-        self._remove(table, given)
+        self._remove(table, predicate)
 
     def overwrite(
         self, table: str, rows: pa.Table, where: str | None = None, parameters: Sequence[object] = ()
     ) -> None:
-        """`delete` where `where` is true (None: every row), then `append` `rows`, whether `where` is true for them or
-        not.
+        """Delete the rows that match `where`, and then append `rows`.
+
+        Args:
+            table: The table's name.
+            rows: The new rows. All are appended, whether or not they match `where`.
+            where: A condition as for `delete()`. None deletes every row.
+            parameters: A value for each `?` in `where`.
+
+        Raises:
+            RejectError: The rows do not conform to the table's schema, or `where` is not a valid condition.
         """
-        fitting = self._fitting(table, rows)
+        conformed = self._fitting(table, rows)
         self._settle()
         if where is None:
             self._work[table] = Work(None)
         else:
-            self._remove(table, self._condition(table, where, parameters, columns_of(fitting.schema, table)))
+            self._remove(table, self._condition(table, where, parameters, columns_of(conformed.schema, table)))
         self.append(table, rows)
 
     def query(self, sql: str, parameters: Sequence[object] | None = None) -> Result:
-        """The answer to one SELECT over the snapshot that the transaction began with; see `Snapshot.query`."""
+        """Run one SELECT statement on the transaction's snapshot, which does not include the transaction's own changes.
+
+        See `Snapshot.query()` for the arguments and errors.
+        """
         self._settle()
         self._has_read = True
         return self._begun().query(sql, parameters)
 
     def table(self, name: str) -> Table:
-        """A table in the snapshot that the transaction began with. RejectError: there is none."""
+        """Return the table `name` in the transaction's snapshot. Raise RejectError if it does not exist."""
         self._settle()
         self._has_read = True
         return self._begun().table(name)
 
     def _begun(self) -> Snapshot:
         if self._snapshot is None or self._is_over:
-            raise RejectError("a transaction is the block of `with here.transaction() as t:`; begin another")
+            raise RejectError("use a transaction only inside `with here.transaction() as t:`; begin another")
         return self._snapshot
 
     def _settle(self) -> None:
-        """Have all rows of the snapshot in files, from where they can be removed."""
+        """Make sure that all rows of the snapshot are in data files, because only those can be deleted."""
         if self._begun().has_held:
             settled(self._lake)
             self._snapshot = self._lake.snapshot(held=False)
@@ -134,63 +167,64 @@ class Transaction:
 
     def _fitting(self, table: str, rows: pa.Table) -> pa.Table:
         self._begun()
-        fitting = self._lake.check(table, rows)
-        work = self._work.get(table)
-        if work is not None and work.appended:
+        conformed = self._lake.check(table, rows)
+        edits = self._work.get(table)
+        if edits is not None and edits.appended:
             try:
-                work.schema(fitting)
+                edits.schema(conformed)
             except (pa.ArrowInvalid, pa.ArrowTypeError) as error:
                 raise RejectError(
-                    f"rows appended to table {table} before in this transaction do not go with these: {error}"
+                    f"rows appended to table {table} earlier in this transaction are incompatible with these: {error}"
                 ) from error
-        return fitting
+        return conformed
 
-    def _remove(self, table: str, given: Condition) -> None:
-        work = self._of(table)
-        work.appended = [_without(rows, given) for rows in work.appended]
-        if work.conditions is not None:
-            work.conditions.append(given)
+    def _remove(self, table: str, predicate: Condition) -> None:
+        edits = self._of(table)
+        edits.appended = [_without(rows, predicate) for rows in edits.appended]
+        if edits.conditions is not None:
+            edits.conditions.append(predicate)
 
     @staticmethod
     def _condition(table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...]) -> Condition:
-        choosing = choosing_columns(columns)
+        filterable = choosing_columns(columns)
         try:
-            return condition(table, where, parameters, choosing)
+            return condition(table, where, parameters, filterable)
         except RejectError as error:
-            if choosing == columns:
+            if filterable == columns:
                 raise
-            keys = ", ".join(column.name for column in choosing) or "it has none"
+            keys = ", ".join(column.name for column in filterable) or "it has none"
             raise RejectError(
                 f"{error}\ntable {table} holds partial rows, which are chosen by their keys ({keys})"
             ) from None
 
 
-def _without(rows: pa.Table, given: Condition) -> pa.Table:
-    """`rows`, appended in the transaction itself, without those that fulfil the condition."""
-    relation = Relation(given.table, columns_of(rows.schema, given.table), None, rows=rows)
-    sql = f"SELECT (\n{given.sql}\n) IS NOT TRUE AS stays FROM {stored_as(relation)}"  # noqa: S608 - a checked condition
+def _without(rows: pa.Table, predicate: Condition) -> pa.Table:
+    """Return `rows`, which this transaction has appended, without those that match the predicate."""
+    relation = Relation(predicate.table, columns_of(rows.schema, predicate.table), None, rows=rows)
+    sql = f"SELECT (\n{predicate.sql}\n) IS NOT TRUE AS stays FROM {stored_as(relation)}"  # noqa: S608 - a checked condition
     try:
-        stays = run([relation], sql, given.parameters).arrow()["stays"]
+        stays = run([relation], sql, predicate.parameters).arrow()["stays"]
     except RejectError as error:
-        raise given.explained(error) from error
+        raise predicate.explained(error) from error
     return rows.filter(stays)
 
 
 def transact(lake: Commits, work: Callable[[Transaction], None], timeout_s: float) -> Transaction:
-    """The transaction that `work` makes, run again on a newer snapshot when another one was first. ConflictError: not
-    within `timeout_s`.
+    """Call `work` in a transaction until it commits without a conflict, and return that transaction.
+
+    Raise ConflictError if there are still conflicts after `timeout_s`.
     """
     deadline_s = time.monotonic() + timeout_s
-    tries = 0
+    attempts = 0
     while True:
         transaction = Transaction(lake, timeout_s)
         try:
             with transaction:
                 work(transaction)
         except ConflictError:
-            tries += 1
+            attempts += 1
             if time.monotonic() > deadline_s:
                 raise
-            pause(tries)
+            pause(attempts)
         else:
             return transaction

@@ -102,7 +102,7 @@ def test_a_terminal_of_few_columns_gets_a_table_that_fits(directory: str) -> Non
     assert status == 0
     lines = text.splitlines()
     assert all(len(line) <= 50 for line in lines[:4])
-    assert lines[-1].startswith("(no place for ")
+    assert lines[-1].startswith("(no room for ")
     assert lines[-1].endswith("; --format csv or json gives all)")
 
 

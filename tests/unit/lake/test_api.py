@@ -122,7 +122,7 @@ def test_a_worker_that_lost_its_partition_is_fenced(tmp_path: Path) -> None:
     new = lake.open(tmp_path)
     stale = old._commits.prepare({"readings": readings(1, seq=1)}, [_link(0)])
     number = new._commits.write({"readings": readings(1, seq=2)}, [_link(0)])
-    with pytest.raises(FencedError, match=r"does not count \(chain\): another process has moved on this partition"):
+    with pytest.raises(FencedError, match=r"was rejected \(chain\): another process has advanced this partition"):
         old._commits.commit(stale)
     old._commits.publish()
     assert _seqs(new) == [2]
@@ -243,7 +243,7 @@ def test_preparing_waits_when_nobody_applies(here: lake.Lake, monkeypatch: pytes
     monkeypatch.setattr("lake.commits.PENDING_MAX", 3)
     for seq in range(3):
         here._commits.commit(here._commits.prepare({"readings": readings(1, seq=seq)}))
-    with pytest.raises(RetryError, match="3 decided transactions wait to be applied, the most is 3"):
+    with pytest.raises(RetryError, match=r"3 committed transactions are waiting to be applied \(limit 3\)"):
         here._commits.prepare({"readings": readings(1)})
     here._commits.publish()
     here.commit({"readings": readings(1, seq=3)})
@@ -257,10 +257,10 @@ def test_there_must_be_a_lake(tmp_path: Path) -> None:
     with pytest.raises(StopError, match=r"it has neither lake.json nor lake/lake.json"):
         lake.open(tmp_path)
     assert list(tmp_path.iterdir()) == []
-    with pytest.raises(StopError, match="is no place for a lake"):
+    with pytest.raises(StopError, match="is not a valid lake location"):
         lake.open("https://bucket/lake")
     (tmp_path / "file").write_text("x")
-    with pytest.raises(StopError, match="it is no directory"):
+    with pytest.raises(StopError, match="it is not a directory"):
         lake.open(tmp_path / "file")
     with pytest.raises(StopError, match="cannot make a lake"):
         lake.open(tmp_path / "file", create=True)

@@ -39,14 +39,14 @@ def test_what_a_text_means(text: str, meant: int | datetime) -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("yesterday", "is no transaction and no time; write a number, a time like 2026-01-01T00:00Z, or"),
-        ("-1", "is no transaction and no time"),
-        ("1.5", "is no transaction and no time"),
-        ("10 months ago", "is no transaction and no time"),
-        ("99999999999 days ago", "is no transaction and no time"),
+        ("yesterday", "is not a transaction number or a time; write a number, a time like 2026-01-01T00:00Z, or"),
+        ("-1", "is not a transaction number or a time"),
+        ("1.5", "is not a transaction number or a time"),
+        ("10 months ago", "is not a transaction number or a time"),
+        ("99999999999 days ago", "is not a transaction number or a time"),
         ("999999999 days ago", "is too long ago"),
         ("2026-01-01", "has no time zone; add one: 2026-01-01T00:00:00Z"),
-        ("", "is no transaction and no time"),
+        ("", "is not a transaction number or a time"),
     ],
 )
 def test_what_means_nothing(text: str, reason: str) -> None:

@@ -225,7 +225,7 @@ def test_every_column_of_a_built_in_table_has_a_description(name: str) -> None:
 def test_provenance_descriptions_apply_only_to_stream_tables() -> None:
     assert meaning("alerts", "row") == meaning("alerts", "level") == ""
     assert meaning("events", "row", landed=True) != ""
-    assert meaning("events", "ts", landed=True) == "when it was, by the device's clock"
+    assert meaning("events", "ts", landed=True) == "when it happened, by the device's clock"
 
 
 def test_log_lists_commits_leases_and_publications(directory: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -320,11 +320,11 @@ def test_a_merge_without_enough_memory_is_tried_with_fewer_rows(
 
     def refuse(storage: object, source: file_merging.Source, *arguments: object, **more: object) -> File:
         tried.append(source.rows)
-        raise QueryTooLargeError("the query needs more memory than it may have")
+        raise QueryTooLargeError("the query needs more memory than allowed")
 
     monkeypatch.setattr("lake.maintenance.file_replacement.rewritten", refuse)
     assert upkeep.step() == (
-        f"readings: to merge {most} rows takes more than the 268,435,456 bytes of memory that there are for it; "
+        f"readings: to merge {most} rows takes more than the 268,435,456 bytes of memory available; "
         f"the next merge has at most {most // 2}"
     )
     assert upkeep.step() is not None
@@ -396,7 +396,7 @@ def test_a_merge_is_void_when_one_of_its_files_is_gone(here: lake.Lake) -> None:
 
     done = upkeep.step(meanwhile)
     assert done is not None
-    assert "for nothing" in done
+    assert "merged files discarded" in done
     assert upkeep.report.given_up == 1
     here._commits.publish()
     assert here.snapshot().rows("readings") == 4 * (FILES_MIN - 1)

@@ -269,7 +269,7 @@ def test_a_query_that_takes_too_long_is_ended(snapshot: lake.Snapshot) -> None:
 
 def test_a_query_that_needs_too_much_memory_says_so(snapshot: lake.Snapshot) -> None:
     """For its work, or for its answer; what to do is said."""
-    with pytest.raises(RejectError, match=r"needs more memory than it may have: .*--memory"):
+    with pytest.raises(RejectError, match=r"needs more memory than allowed: .*--memory"):
         snapshot.query("SELECT list(range) FROM range(100000000)", memory_bytes=64 * MIB)
     with pytest.raises(LimitError, match=r"the answer's size in bytes of .* --format parquet --output FILE"):
         snapshot.query("SELECT range FROM range(20000000)", memory_bytes=64 * MIB)

@@ -54,10 +54,10 @@ def test_a_file_is_refused_by_name() -> None:
 def test_memory_and_disk_are_told_apart() -> None:
     """Both say what to do; DuckDB's settings, which nobody can change here, are left out."""
     memory = explained("Out of Memory Error: failed to allocate data of size 16.0 MiB (1/2 used)\n\n* SET x", "", {})
-    assert memory.startswith("the query needs more memory than it may have: failed to allocate data of size 16.0 MiB")
+    assert memory.startswith("the query needs more memory than allowed: failed to allocate data of size 16.0 MiB")
     assert "SET" not in memory
     disk = explained("Out of Memory Error: failed to offload data block of size 1\nmax_temp_directory_size", "", {})
-    assert disk.startswith("the query needs more temporary files on disk than it may have: ")
+    assert disk.startswith("the query needs more temporary disk space than allowed: ")
 
 
 def test_long_lists_are_cut() -> None:

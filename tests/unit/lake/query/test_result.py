@@ -79,7 +79,7 @@ def test_the_terminal_table_fits() -> None:
     ]
     lines = Result(table).render(width=40).splitlines()
     assert max(map(len, lines[:3])) <= 40
-    assert lines[-1] == "(no place for last; --format csv or json gives all)"
+    assert lines[-1] == "(no room for last; --format csv or json gives all)"
     assert "a" * 40 in Result(table).render(width=60, whole=["name"])
     assert Result(table).render(width=1).splitlines()[0] == "…"
     assert len(Result(table).render(width=500).splitlines()) == 3
@@ -172,7 +172,7 @@ def test_parquet_goes_into_a_pipe() -> None:
     with open(read, "rb") as pipe:
         assert pq.read_table(io.BytesIO(pipe.read())).drop_columns("x").equals(table.drop_columns("x"))
     odd = pa.table({"i": pa.array([(1, 2, 3)], pa.month_day_nano_interval())})
-    with pytest.raises(RejectError, match="Parquet has no form for a column of the answer"):
+    with pytest.raises(RejectError, match="Parquet cannot store a column of the result"):
         write_parquet(odd.schema, odd.to_batches(), io.BytesIO())
 
 

@@ -55,10 +55,10 @@ def test_keys_are_not_shown() -> None:
 @pytest.mark.parametrize(
     ("url", "message"),
     [
-        ("gs://bucket/lake", "is no place for a lake; give a directory, or s3://bucket/prefix"),
-        ("s3://", "has no name of a bucket"),
-        ("s3://Bucket/lake", "has no name of a bucket"),
-        ("s3://bu/lake", "has no name of a bucket"),
+        ("gs://bucket/lake", "is not a valid lake location; give a directory, or s3://bucket/prefix"),
+        ("s3://", "has no valid bucket name"),
+        ("s3://Bucket/lake", "has no valid bucket name"),
+        ("s3://bu/lake", "has no valid bucket name"),
         ("s3://AKIAEXAMPLE:secret-word@bucket/lake", "keys and the endpoint are not part of it"),
         ("s3://127.0.0.1:9000/bucket/lake", "keys and the endpoint are not part of it"),
         ("s3://bucket", "needs a prefix for the lake, as in s3://bucket/lake"),

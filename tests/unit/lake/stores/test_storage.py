@@ -100,7 +100,7 @@ def test_one_process_is_alone_in_a_folder(tmp_path: Path) -> None:
     process = multiprocessing.get_context("fork").Process(target=_wait_alone, args=(tmp_path, here))
     process.start()
     assert there.poll(30)
-    with pytest.raises(RetryError, match="another process mends transactions"), storage.alone("transactions"):
+    with pytest.raises(RetryError, match="another process is repairing transactions"), storage.alone("transactions"):
         pass
     process.kill()
     process.join(DEADLINE_S)

@@ -69,7 +69,7 @@ def test_only_one_process_removes(storage: DirectoryStorage) -> None:
     """One that finds another at it tries again later; one that comes after it finds nothing to do."""
     _path(storage, 3).write_bytes(b"")
     slow = DeltaLog(storage, FOLDER, "id", 3600)
-    with storage.alone(f"{FOLDER}/_delta_log"), pytest.raises(RetryError, match="another process mends"):
+    with storage.alone(f"{FOLDER}/_delta_log"), pytest.raises(RetryError, match="another process is repairing"):
         slow.start_from(2)
     assert _versions(storage) == [0, 1, 2, 3, 4]
     quick = _log(storage, 2)
@@ -208,7 +208,7 @@ def test_a_log_that_others_cleaned_is_not_mended(storage: DirectoryStorage, monk
     slept = DeltaLog(storage, FOLDER, "id", 3600)
     with monkeypatch.context() as without:
         without.setattr(storage, "alone", _never)
-        with pytest.raises(RetryError, match="others have gone on with tables/t"):
+        with pytest.raises(RetryError, match="other processes advanced tables/t"):
             slept.start_from(4)
     assert _versions(storage) == present
     slept.start_from(30)

@@ -110,6 +110,6 @@ def test_what_nobody_can_do_is_told_once(caplog: pytest.LogCaptureFixture) -> No
     watch.start()
     until(lambda: watch._thread is None)
     assert applier.calls == 1
-    assert "not applied by this process any more: transaction 7 is damaged" in caplog.text
+    assert "has stopped publishing other processes' commits: transaction 7 is damaged" in caplog.text
     watch.start()
     watch.close()

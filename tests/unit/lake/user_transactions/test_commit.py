@@ -154,7 +154,7 @@ def test_a_lost_answer_is_settled(here: lake.Lake, monkeypatch: pytest.MonkeyPat
         raise RetryError("no answer")
 
     monkeypatch.setattr(DirectoryStorage, "create", gone)
-    with pytest.raises(StopError, match=r"it is not known whether the transaction staged as .* counts"):
+    with pytest.raises(StopError, match=r"it is not known whether the transaction staged as .* was committed"):
         in_block(here, lambda t: t.append("a", pairs((9, "x"))))
 
 
@@ -162,7 +162,7 @@ def test_what_counts_but_is_not_visible_is_said(here: lake.Lake, monkeypatch: py
     """An applier elsewhere does not move: the transaction is not to be run again."""
     monkeypatch.setattr(commit, "PUBLISHED_WITHIN_S", 0.05)
     monkeypatch.setattr(here._commits, "publish", lambda: 0)
-    message = r"transaction \d+ counts, but was not made visible within 0.05 s; do not run it"
+    message = r"transaction \d+ is committed, but was not visible within 0.05 s; do not run it"
     with pytest.raises(StopError, match=message):
         in_block(here, lambda t: t.append("a", pairs((7, "x"))))
 

@@ -39,8 +39,8 @@ def _time(day: int) -> datetime:
         ("EXISTS (FROM t)", r"it has a subquery"),
         ("row_number() OVER () > 1", r"it has a window function; a condition looks at one row"),
         ("COLUMNS(*) > 3", r"it has a \*; name the columns"),
-        ("a > random()", r"the function random gives another value each time, or has an effect"),
-        ("v = 1 OR nextval('s') > 2", r"the function nextval gives another value each time"),
+        ("a > random()", r"the function random is not deterministic, or has a side effect"),
+        ("v = 1 OR nextval('s') > 2", r"the function nextval is not deterministic"),
         ("count(a) > 1", r"WHERE clause cannot contain aggregates"),
         ("unnest([true, false])", r"UNNEST not supported here"),
         ("c > 1", r"there is no column c\n\nLINE 1: c > 1\n        \^\ncolumns: a, b, ts, v"),
@@ -72,7 +72,7 @@ def test_conditions_are_bounded_and_texts() -> None:
     """As text of at most so many characters, with `?` for parameters."""
     with pytest.raises(LimitError, match="give its values as parameters"):
         condition("t", "a = 1" + " " * CHARACTERS_MAX, (), COLUMNS)
-    with pytest.raises(RejectError, match="where is a condition as text"):
+    with pytest.raises(RejectError, match="where must be a condition as a string"):
         condition("t", 7, (), COLUMNS)  # type: ignore[arg-type]
     with pytest.raises(RejectError, match=r"write \? for each, in order"):
         condition("t", "a = $1", (1,), COLUMNS)

@@ -89,7 +89,7 @@ def test_a_long_with_values_beyond_the_exact_stays_long(here: lake.Lake) -> None
     here.commit({"t": pa.table({"a": [EXACT + 1]})})
     with pytest.raises(RejectError, match=rf"column 'a' of table t is long \(int64\) .* -{EXACT} to {EXACT + 1}"):
         here.check("t", pa.table({"a": [0.5]}))
-    with pytest.raises(RejectError, match="send whole numbers, or another column"):
+    with pytest.raises(RejectError, match="send integers, or another column"):
         here._commits.prepare({"t": pa.table({"a": [0.5]})})
     assert _values(here)[-2] == EXACT + 1
 
@@ -97,10 +97,10 @@ def test_a_long_with_values_beyond_the_exact_stays_long(here: lake.Lake) -> None
 def test_a_table_that_is_too_large_is_not_rewritten(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     """The rows that would need it are refused, those in the table's own type are not."""
     monkeypatch.setattr(schema_evolution, "WIDENED_BYTES_MAX", 100)
-    with pytest.raises(LimitError, match="bytes of table t, which would be written anew for a to be long"):
+    with pytest.raises(LimitError, match="bytes of table t, which would be rewritten for a to be long"):
         here._commits.prepare({"t": pa.table({"a": [1]})})
     for _ in range(2):
-        with pytest.raises(RejectError, match="bytes of table t, which would be written anew for a to be long"):
+        with pytest.raises(RejectError, match="bytes of table t, which would be rewritten for a to be long"):
             here.check("t", pa.table({"a": [1]}))
     here.commit({"t": pa.table({"a": pa.array([3], pa.int32())})})
     assert _values(here) == [1, 2, 3, None]
@@ -110,7 +110,7 @@ def test_a_table_of_too_many_files_is_not_rewritten(here: lake.Lake, monkeypatch
     """They would make too long a record; nothing stays of the try."""
     monkeypatch.setattr(table_migration, "FILES_MAX", 1)
     folder = Path(here.location) / "tables/t"
-    with pytest.raises(LimitError, match=r"files of table t, which are written anew, .*2.* maintain --once"):
+    with pytest.raises(LimitError, match=r"files of table t, which must be rewritten, .*2.* maintain --once"):
         here._commits.prepare({"t": pa.table({"a": [1]})})
     assert len(list(folder.glob("*.parquet"))) == 2
 

@@ -227,15 +227,17 @@ def test_what_cannot_be_is_refused_in_the_block(here: lake.Lake) -> None:
         with pytest.raises(RejectError, match="column 'id' of table a is long"):
             t.append("a", pa.table({"id": ["text"]}))
         t.append("new", pa.table({"id": [1]}))
-        with pytest.raises(RejectError, match="rows appended to table new before in this transaction do not go with"):
+        with pytest.raises(
+            RejectError, match="rows appended to table new earlier in this transaction are incompatible with"
+        ):
             t.append("new", pa.table({"id": ["text"]}))
         with pytest.raises(RejectError, match="there is no column y"):
             t.overwrite("a", pairs((1, "x")), where="y = 1")
     with pytest.raises(RejectError, match="begin another"):
         t.append("a", pairs((1, "x")))
-    with pytest.raises(RejectError, match="a transaction is used once"):
+    with pytest.raises(RejectError, match="a transaction can be used only once"):
         t.__enter__()
-    with pytest.raises(RejectError, match=r"the block of `with here.transaction\(\) as t:`"):
+    with pytest.raises(RejectError, match=r"only inside `with here.transaction\(\) as t:`"):
         here.transaction().delete("a", where="true")
 
 

@@ -109,7 +109,7 @@ class TestWhatIsRefused:
     @pytest.mark.parametrize(
         ("query", "why"),
         [
-            ("SELECT now() AS at FROM readings", r"now\(\) is another one at each run; use ts"),
+            ("SELECT now() AS at FROM readings", r"now\(\) is not deterministic; use ts"),
             ("SELECT current_date AS day FROM readings", "current_date is another one"),
             ("SELECT vale FROM readings", "did you mean value"),
             ("SELECT 1; SELECT 2", "one SELECT"),
