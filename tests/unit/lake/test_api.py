@@ -1,4 +1,4 @@
-"""A lake through its public face: transactions over several tables, chains, snapshots, upkeep of the logs."""
+"""Tests of `Lake` and `Commits`: multi-table transactions, consumer positions, snapshots and log checkpoints."""
 
 from __future__ import annotations
 
@@ -47,8 +47,7 @@ def here(tmp_path: Path) -> lake.Lake:
     return lake.open(tmp_path / "lake", create=True)
 
 
-def test_the_public_names_are_these() -> None:
-    """Sorted, and each of them is there."""
+def test_public_names_are_sorted_and_complete() -> None:
     assert lake.__all__ == sorted(lake.__all__)
     assert all(getattr(lake, name) for name in lake.__all__)
     with pytest.raises(AttributeError):
@@ -58,8 +57,7 @@ def test_the_public_names_are_these() -> None:
     ]  # fmt: skip
 
 
-def test_maintenance_does_what_is_due(here: lake.Lake) -> None:
-    """Small files become one, old rows go; then there is nothing left to do, and nothing for who is not in charge."""
+def test_maintain_compacts_and_expires_rows_only_on_the_leader(here: lake.Lake) -> None:
     for day in range(8):
         ts = pa.array([day * 86_400_000_000], pa.timestamp("us", "UTC"))
         here.commit({"t": pa.table({"n": [day]}), "old": pa.table({"ts": ts})})
@@ -72,8 +70,7 @@ def test_maintenance_does_what_is_due(here: lake.Lake) -> None:
     assert here.maintain({"old": 3600}) == []
 
 
-def test_a_commit_is_seen_in_all_tables_at_once(here: lake.Lake) -> None:
-    """Rows, aggregates and the chain's head, by one number."""
+def test_commit_becomes_visible_in_all_tables_at_once(here: lake.Lake) -> None:
     rows = readings(10)
     number = here._commits.write({"readings": rows, "readings_1m": partials_from(rows)}, [_link(0, 42)])
     snapshot = here.snapshot()
@@ -84,8 +81,7 @@ def test_a_commit_is_seen_in_all_tables_at_once(here: lake.Lake) -> None:
     assert here._commits.chain("readings", 1) == ChainHead(0, 0, "", None, b"")
 
 
-def test_what_is_prepared_or_decided_is_not_seen_before_it_is_applied(here: lake.Lake) -> None:
-    """Readers see published snapshots; chains know decided transactions."""
+def test_unpublished_commit_advances_the_position_but_is_invisible_to_readers(here: lake.Lake) -> None:
     prepared = here._commits.prepare({"readings": readings(1)}, [_link(0)])
     assert here._commits.chain("readings", 0).transaction == 0
     number = here._commits.commit(prepared)
@@ -95,8 +91,7 @@ def test_what_is_prepared_or_decided_is_not_seen_before_it_is_applied(here: lake
     assert _seqs(here) == [1]
 
 
-def test_many_decisions_are_one_commit_a_table(here: lake.Lake) -> None:
-    """Group commit: five decisions, one version more."""
+def test_publish_writes_several_commits_as_one_delta_version(here: lake.Lake) -> None:
     for seq in range(5):
         last = here._commits.commit(here._commits.prepare({"readings": readings(1, seq=seq)}))
     assert here._commits.publish() == last
@@ -104,8 +99,8 @@ def test_many_decisions_are_one_commit_a_table(here: lake.Lake) -> None:
     assert _seqs(here) == [0, 1, 2, 3, 4]
 
 
-def test_deciding_again_gives_the_same_number(here: lake.Lake) -> None:
-    """A worker that does not know whether its decision arrived decides again, before and after it was applied."""
+def test_repeated_commit_returns_the_same_number(here: lake.Lake) -> None:
+    """A worker repeats a commit when it does not know whether it succeeded."""
     prepared = here._commits.prepare({"readings": readings(1)}, [_link(0)])
     number = here._commits.commit(prepared)
     assert here._commits.commit(prepared) == number
@@ -116,8 +111,7 @@ def test_deciding_again_gives_the_same_number(here: lake.Lake) -> None:
     assert _seqs(here) == [1]
 
 
-def test_a_worker_that_lost_its_partition_is_fenced(tmp_path: Path) -> None:
-    """Two handles, as two workers: the one with the old origin is told to load its state anew, and changes nothing."""
+def test_worker_that_lost_its_partition_is_fenced(tmp_path: Path) -> None:
     old = lake.open(tmp_path, create=True)
     new = lake.open(tmp_path)
     stale = old._commits.prepare({"readings": readings(1, seq=1)}, [_link(0)])
@@ -130,8 +124,7 @@ def test_a_worker_that_lost_its_partition_is_fenced(tmp_path: Path) -> None:
     assert old._commits.commit(old._commits.prepare({"readings": readings(1, seq=3)}, [_link(number)])) > number
 
 
-def test_state_comes_back_whole_small_or_large(here: lake.Lake) -> None:
-    """Inside the record up to 16 KiB, as a file beyond; a damaged file is seen."""
+def test_job_state_round_trips_inline_or_as_a_file_and_damage_is_detected(here: lake.Lake) -> None:
     origin = 0
     for size in (0, 1, 16 * 1024, 16 * 1024 + 1, 1_000_000):
         state = os.urandom(size)
@@ -144,8 +137,7 @@ def test_state_comes_back_whole_small_or_large(here: lake.Lake) -> None:
         here._commits.chain("readings", 0)
 
 
-def test_a_snapshot_is_the_first_at_or_after_a_transaction(here: lake.Lake) -> None:
-    """Each published state can be read again by its number, and by those within it."""
+def test_snapshot_by_number_is_the_first_that_contains_the_transaction(here: lake.Lake) -> None:
     first = here.commit({"readings": readings(1, seq=1)})
     second = here._commits.commit(here._commits.prepare({"readings": readings(1, seq=2)}))
     third = here._commits.commit(here._commits.prepare({"readings": readings(1, seq=3)}))
@@ -155,8 +147,7 @@ def test_a_snapshot_is_the_first_at_or_after_a_transaction(here: lake.Lake) -> N
     assert here.snapshot(second).transaction == third
 
 
-def test_snapshots_that_cannot_be_had_say_why(tmp_path: Path) -> None:
-    """Not numbered, not there yet, not published yet, forgotten."""
+def test_unavailable_snapshot_raises_with_the_reason(tmp_path: Path) -> None:
     clock = ManualClock()
     here = lake.open(tmp_path, create=True, clock=clock)
     with pytest.raises(RejectError, match="there is no 0"):
@@ -174,8 +165,7 @@ def test_snapshots_that_cannot_be_had_say_why(tmp_path: Path) -> None:
         here.snapshot(number)
 
 
-def test_a_pinned_snapshot_stays_as_it_is(here: lake.Lake) -> None:
-    """While others commit, a snapshot's answers do not change."""
+def test_snapshot_does_not_change_while_others_commit(here: lake.Lake) -> None:
     here.commit({"readings": readings(1, seq=1)})
     pinned = here.snapshot()
     here.commit({"readings": readings(1, seq=2)})
@@ -183,8 +173,7 @@ def test_a_pinned_snapshot_stays_as_it_is(here: lake.Lake) -> None:
     assert pinned.scan("readings").num_rows == 1
 
 
-def test_the_last_snapshot_has_the_files_of_its_delta_versions(here: lake.Lake) -> None:
-    """Though the lake's log tells them: after appends and a deletion, and while a transaction waits to be published."""
+def test_latest_snapshot_lists_the_same_files_as_the_delta_log(here: lake.Lake) -> None:
     for seq in range(3):
         here.commit({"readings": readings(2, seq=seq), "other": pa.table({"a": [seq]})})
     with here.transaction() as change:
@@ -199,8 +188,7 @@ def test_the_last_snapshot_has_the_files_of_its_delta_versions(here: lake.Lake) 
     assert _seqs(here) == [0, 0, 2, 2]
 
 
-def test_rows_that_do_not_fit_are_refused_before_anything_is_written(here: lake.Lake) -> None:
-    """A type, a column, a name: the error says which, and no file is there."""
+def test_nonconforming_rows_are_rejected_before_any_file_is_written(here: lake.Lake) -> None:
     with pytest.raises(RejectError, match="column 'value' of table readings is double"):
         here._commits.prepare({"readings": readings(1).set_column(2, "value", pa.array(["1"]))})
     with pytest.raises(RejectError, match="table readings has no column 'Value' but 'value'"):
@@ -214,16 +202,14 @@ def test_rows_that_do_not_fit_are_refused_before_anything_is_written(here: lake.
     assert here.check("readings", readings(2)).num_rows == 2
 
 
-def test_a_table_of_ones_own_is_created_by_its_first_rows(here: lake.Lake) -> None:
-    """Its schema is that of the rows, and later rows must fit it."""
+def test_new_table_takes_its_schema_from_the_first_rows(here: lake.Lake) -> None:
     here.commit({"alerts": pa.table({"device": ["a"], "level": pa.array([1], pa.int16())})})
     assert here.snapshot().query("SELECT * FROM alerts").arrow().to_pylist() == [{"device": "a", "level": 1}]
     with pytest.raises(RejectError, match="column 'level' of table alerts is short"):
         here._commits.prepare({"alerts": pa.table({"level": ["high"]})})
 
 
-def test_when_writing_fails_nothing_stays_behind(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One of two files cannot be synced: the error is to be retried, and both files are gone."""
+def test_failed_sync_during_prepare_leaves_no_files(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     original = DirectoryStorage.sync_files
 
     def full(storage: DirectoryStorage, paths: list[str]) -> None:
@@ -238,8 +224,9 @@ def test_when_writing_fails_nothing_stays_behind(here: lake.Lake, monkeypatch: p
     assert list((Path(here.location) / "tables").rglob("*.parquet")) == []
 
 
-def test_preparing_waits_when_nobody_applies(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is decided and not applied is bounded; after applying it goes on."""
+def test_prepare_raises_retry_error_while_too_many_commits_are_pending(
+    here: lake.Lake, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("lake.commits.PENDING_MAX", 3)
     for seq in range(3):
         here._commits.commit(here._commits.prepare({"readings": readings(1, seq=seq)}))
@@ -250,8 +237,7 @@ def test_preparing_waits_when_nobody_applies(here: lake.Lake, monkeypatch: pytes
     assert _seqs(here) == [0, 1, 2, 3]
 
 
-def test_there_must_be_a_lake(tmp_path: Path) -> None:
-    """Opening something else says so; creating twice opens what is there."""
+def test_open_rejects_a_missing_lake_and_create_reuses_an_existing_one(tmp_path: Path) -> None:
     with pytest.raises(StopError, match=r"no lake in .*none \(it does not exist\); `edgewater up --dir .*none` starts"):
         lake.open(tmp_path / "none")
     with pytest.raises(StopError, match=r"it has neither lake.json nor lake/lake.json"):
@@ -269,8 +255,7 @@ def test_there_must_be_a_lake(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["a%41b", "a\\b"])
-def test_a_folder_that_deltalake_takes_for_another(tmp_path: Path, name: str) -> None:
-    """Refused before anything is written; a % alone, blanks and letters of any script are no trouble."""
+def test_create_rejects_a_folder_name_that_deltalake_misreads(tmp_path: Path, name: str) -> None:
     with pytest.raises(StopError, match="choose a folder without"):
         lake.open(tmp_path / name, create=True)
     with lake.open(tmp_path / "80% süß #1", create=True) as here:
@@ -278,16 +263,14 @@ def test_a_folder_that_deltalake_takes_for_another(tmp_path: Path, name: str) ->
         assert here.snapshot().rows("t") == 1
 
 
-def test_an_object_store_needs_its_extra(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without obstore a URL says what to install."""
+def test_open_url_without_obstore_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "obstore", None)
     monkeypatch.delitem(sys.modules, "lake.stores.object_store", raising=False)
     with pytest.raises(StopError, match=r"needs obstore; install it: pip install 'edgewater\[s3\]'"):
         lake.open("s3://bucket/lake")
 
 
-def test_a_directory_of_up_has_its_lake_below(tmp_path: Path) -> None:
-    """Its folder `lake` is what is opened, also with `create`; a lake's own directory comes first."""
+def test_open_finds_the_lake_inside_a_data_directory(tmp_path: Path) -> None:
     below = lake.open(tmp_path / "lake", create=True)
     assert lake.open(tmp_path).lake_id == lake.open(tmp_path, create=True).lake_id == below.lake_id
     assert not (tmp_path / "lake.json").exists()
@@ -295,8 +278,7 @@ def test_a_directory_of_up_has_its_lake_below(tmp_path: Path) -> None:
     assert lake.open(tmp_path / "lake").lake_id == below.lake_id != other.lake_id
 
 
-def test_a_handle_answers_from_the_newest_snapshot(here: lake.Lake) -> None:
-    """Queries and tables of the handle see each commit; how far the lake is can be asked."""
+def test_lake_queries_use_the_latest_snapshot(here: lake.Lake) -> None:
     assert here._commits.progress().transaction == 0
     here.commit({"readings": readings(2)})
     assert here.query("SELECT count(*) AS n FROM readings WHERE device = ?", ["pi4"]).arrow().to_pylist() == [{"n": 2}]
@@ -311,8 +293,7 @@ def test_a_handle_answers_from_the_newest_snapshot(here: lake.Lake) -> None:
         here.table("reading")
 
 
-def test_a_lake_of_a_newer_version_is_refused(tmp_path: Path) -> None:
-    """Its identity says so, before anything else is read."""
+def test_open_rejects_a_lake_of_a_newer_version(tmp_path: Path) -> None:
     from lake.transaction_log.records import seal
 
     lake.open(tmp_path, create=True)
@@ -323,8 +304,7 @@ def test_a_lake_of_a_newer_version_is_refused(tmp_path: Path) -> None:
         lake.open(tmp_path)
 
 
-def test_another_process_applies_after_the_lease_is_given_back(tmp_path: Path) -> None:
-    """While one holds the lease, another decides only; closing hands it over at once."""
+def test_another_handle_publishes_after_the_lease_is_released(tmp_path: Path) -> None:
     one = lake.open(tmp_path, create=True)
     one.commit({"readings": readings(1, seq=1)})
     two = lake.open(tmp_path)
@@ -337,8 +317,7 @@ def test_another_process_applies_after_the_lease_is_given_back(tmp_path: Path) -
     two.close()
 
 
-def test_an_applier_that_was_replaced_does_not_publish(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It sleeps between applying and publishing; another takes over and publishes; rows are there once."""
+def test_replaced_leader_does_not_publish_or_duplicate_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = ManualClock()
     sleeper, other = lake.open(tmp_path, create=True, clock=clock), lake.open(tmp_path, clock=clock)
     sleeper.commit({"readings": readings(1, seq=0)})
@@ -361,8 +340,7 @@ def test_an_applier_that_was_replaced_does_not_publish(tmp_path: Path, monkeypat
     assert ("publication", "lease") not in [(type(r.body).__name__.lower(), why) for r, why in other._commits.records()]
 
 
-def test_threads_share_a_handle(here: lake.Lake) -> None:
-    """Eight threads commit ten times each on chains of their own: every row once, each chain in order."""
+def test_threads_that_share_a_handle_commit_every_row_once(here: lake.Lake) -> None:
     errors: list[BaseException] = []
 
     def run(partition: int) -> None:
@@ -384,8 +362,9 @@ def test_threads_share_a_handle(here: lake.Lake) -> None:
 
 
 @pytest.mark.slow
-def test_logs_stay_short_and_opening_reads_little(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After 130 transactions both logs have checkpoints, old records are gone, and all rows are there."""
+def test_both_logs_are_checkpointed_and_trimmed_after_many_transactions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     clock = ManualClock()
     here = lake.open(tmp_path, create=True, clock=clock)
     for seq in range(130):
@@ -400,8 +379,7 @@ def test_logs_stay_short_and_opening_reads_little(tmp_path: Path, monkeypatch: p
     assert DeltaTable(str(tmp_path / "tables" / "readings")).version() == 130
 
 
-def test_a_plain_delta_reader_sees_the_rows(here: lake.Lake) -> None:
-    """Tables are Delta tables for everybody: schema, rows, statistics, the lake's last transaction."""
+def test_plain_delta_reader_sees_schema_rows_and_statistics(here: lake.Lake) -> None:
     number = here.commit({"readings": readings(5)})
     table = DeltaTable(str(Path(here.location) / "tables" / "readings"))
     assert pa.schema(table.schema().to_arrow()).names == READINGS.names
@@ -410,8 +388,7 @@ def test_a_plain_delta_reader_sees_the_rows(here: lake.Lake) -> None:
     assert table.to_pyarrow_table().num_rows == 5
 
 
-def test_a_delta_commit_cut_short_by_power_loss_is_applied_again(here: lake.Lake) -> None:
-    """The last file of a Delta log is torn and no snapshot covers it: it is made anew, rows are there once."""
+def test_delta_commit_truncated_by_power_loss_is_applied_again(here: lake.Lake) -> None:
     here.commit({"readings": readings(1, seq=1)})
     number = here._commits.commit(here._commits.prepare({"readings": readings(1, seq=2)}))
     torn = Path(here.location) / "tables" / "readings" / "_delta_log" / f"{2:020d}.json"
@@ -422,8 +399,7 @@ def test_a_delta_commit_cut_short_by_power_loss_is_applied_again(here: lake.Lake
     assert _seqs(again) == [1, 2]
 
 
-def test_what_remains_of_several_changes() -> None:
-    """A file added and removed within a group never appears in the table."""
+def test_net_changes_omits_a_file_that_is_added_and_removed() -> None:
     changes = [
         Change(adds=(File("a", 1, {}), File("b", 1, {}))),
         Change(adds=(File("c", 1, {}),), removes=(RemovedFile("a", 1), RemovedFile("old", 1))),
@@ -433,8 +409,7 @@ def test_what_remains_of_several_changes() -> None:
     assert [file.path for file in removes] == ["old"]
 
 
-def test_a_delta_log_takes_a_transaction_once(tmp_path: Path) -> None:
-    """Applied again by a fresh handle and by an old one, in groups that overlap: every file once, removals too."""
+def test_delta_log_applies_each_transaction_once_across_handles(tmp_path: Path) -> None:
     storage = DirectoryStorage(tmp_path)
     storage.make_folders()
     schema = columns_of(pa.schema([("a", pa.int64())]), "t")

@@ -1,4 +1,4 @@
-"""Which snapshot is meant: by number, by time, by how long ago; and what is said when there is none."""
+"""Tests of selecting a snapshot by transaction number, timestamp or relative time."""
 
 from __future__ import annotations
 
@@ -31,8 +31,7 @@ NOW = datetime.fromtimestamp(NOW_US / 1e6, UTC)
         ("2026-01-01 01:00+01:00", datetime(2026, 1, 1, tzinfo=UTC)),
     ],
 )
-def test_what_a_text_means(text: str, meant: int | datetime) -> None:
-    """A transaction's number, or a time."""
+def test_selector_is_parsed_as_a_number_or_a_time(text: str, meant: int | datetime) -> None:
     assert parsed_at(text, NOW_US) == meant
 
 
@@ -49,22 +48,17 @@ def test_what_a_text_means(text: str, meant: int | datetime) -> None:
         ("", "is not a transaction number or a time"),
     ],
 )
-def test_what_means_nothing(text: str, reason: str) -> None:
-    """The message says how it is written."""
+def test_invalid_selector_is_rejected_with_the_valid_formats(text: str, reason: str) -> None:
     with pytest.raises(RejectError, match=reason):
         parsed_at(text, NOW_US)
 
 
-def test_a_time_is_written_in_utc() -> None:
-    """Also one that no calendar has."""
+def test_record_time_is_formatted_in_utc_even_if_out_of_range() -> None:
     assert time_text(NOW_US + 1_500) == "2026-09-21 14:13:20.001Z"
     assert time_text(2**62) == f"{2**62} us"
 
 
-def test_snapshots_at_a_time(tmp_path: Path) -> None:
-    """The last one published by then, of all tables at once; before, after and forgotten ones are told with what there
-    is.
-    """
+def test_snapshot_by_time_is_the_last_one_published_by_then(tmp_path: Path) -> None:
     clock = ManualClock(NOW_US)
     here = lake.open(tmp_path, create=True, clock=clock)
     with pytest.raises(

@@ -1,4 +1,4 @@
-"""Rows that a worker holds for its next transaction: who sees them, for how long, and who may commit them."""
+"""Tests of a worker's uncommitted rows: when readers see them, and who can commit them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.kit.lake_rows import readings
 
 
 def link(commits: Commits, offset: int, partition: int = 0) -> Link:
-    """From where the lake is to `offset`."""
+    """Return a position update from the lake's current position to `offset`."""
     head = commits.chain("readings", partition)
     return Link(
         job="readings", partition=partition, origin_transaction=head.transaction, offset=offset, topic_id="t",
@@ -26,14 +26,14 @@ def link(commits: Commits, offset: int, partition: int = 0) -> Link:
 
 @pytest.fixture
 def worker(tmp_path: Path) -> Commits:
-    """A lake with three readings, as a worker has it open."""
+    """A worker's handle on a lake with three readings."""
     commits = open_commits(tmp_path / "lake", create=True)
     commits.write({"readings": readings(3)}, [link(commits, 1)])
     return commits
 
 
 def count(place: str | Path, where: str = "true") -> int:
-    """How many readings a new reader finds."""
+    """Return the number of readings that a new reader sees."""
     with lake.open(place) as here:
         found: int = here.query(f"SELECT count(*) AS n FROM readings WHERE {where}").dicts()[0]["n"]
         assert found == here.table("readings").scan().arrow().num_rows or where != "true"
@@ -41,8 +41,7 @@ def count(place: str | Path, where: str = "true") -> int:
 
 
 class TestReaders:
-    def test_they_see_what_is_held_once(self, worker: Commits) -> None:
-        """While it is held, while its transaction waits to be published, and afterwards."""
+    def test_rows_are_seen_once_before_during_and_after_their_commit(self, worker: Commits) -> None:
         place = worker.location
         next_link = link(worker, 2)
         rows = readings(4, seq=2, names=("held",))
@@ -55,15 +54,13 @@ class TestReaders:
         assert count(place) == 7
         assert worker.snapshot().held_rows("readings") is None
 
-    def test_what_is_written_again_takes_the_place_of_what_was_before(self, worker: Commits) -> None:
-        """One file for each holder."""
+    def test_new_write_replaces_the_workers_previous_file(self, worker: Commits) -> None:
         for seq in range(2, 5):
             assert worker.hold({"readings": readings(seq, seq=2)}, [link(worker, seq)])
         assert count(worker.location) == 3 + 4
         assert len(list((Path(worker.location) / paths.HELD).iterdir())) == 1
 
-    def test_every_way_of_asking_has_them(self, worker: Commits) -> None:
-        """By files, by device, in the wide view, and the list of devices; but not who asks for an earlier snapshot."""
+    def test_all_read_paths_include_the_rows_except_time_travel(self, worker: Commits) -> None:
         assert worker.hold({"readings": readings(4, seq=2, names=("new",), device="pi5")}, [link(worker, 2)])
         with lake.open(worker.location) as here:
             assert here.snapshot().rows("readings") == 7
@@ -74,24 +71,22 @@ class TestReaders:
         found, _ = seen_devices(worker.snapshot())
         assert found == {}, "devices are told by readings_1m, which this lake has not"
 
-    def test_a_file_that_was_cut_short_is_nothing(self, worker: Commits) -> None:
-        """As after power loss."""
+    def test_truncated_file_is_ignored(self, worker: Commits) -> None:
         assert worker.hold({"readings": readings(4, seq=2)}, [link(worker, 2)])
         (file,) = (Path(worker.location) / paths.HELD).iterdir()
         file.write_bytes(file.read_bytes()[:-9])
         assert count(worker.location) == 3
 
-    def test_of_two_for_one_chain_the_newer_counts(self, worker: Commits) -> None:
-        """Another worker has got the partition, and the old one is not dead."""
+    def test_newer_of_two_files_for_one_partition_wins(self, worker: Commits) -> None:
+        """This happens when a partition moves and its old worker is still alive."""
         other = open_commits(worker.location)
         assert other.hold({"readings": readings(2, seq=2)}, [link(worker, 2)])
         assert worker.hold({"readings": readings(4, seq=2)}, [link(worker, 3)])
         assert count(worker.location) == 7
 
 
-class TestSettling:
-    def test_who_removes_rows_removes_held_ones_too(self, worker: Commits) -> None:
-        """They are committed first; the holder is told that its chains have moved on."""
+class TestFlushing:
+    def test_delete_commits_uncommitted_rows_first_and_fences_the_worker(self, worker: Commits) -> None:
         next_link = link(worker, 2)
         assert worker.hold({"readings": readings(4, seq=2, device="pi5")}, [next_link])
         worker.close()
@@ -104,8 +99,7 @@ class TestSettling:
         with pytest.raises(FencedError):
             worker.hold({"readings": readings(5, seq=2)}, [next_link])
 
-    def test_a_transaction_reads_what_everybody_sees(self, worker: Commits) -> None:
-        """And replaces it as a whole."""
+    def test_transaction_reads_and_overwrites_uncommitted_rows(self, worker: Commits) -> None:
         assert worker.hold({"readings": readings(4, seq=2)}, [link(worker, 2)])
         worker.close()
         with lake.open(worker.location) as here, here.transaction() as change:
@@ -113,8 +107,7 @@ class TestSettling:
             change.overwrite("readings", readings(1))
         assert count(worker.location) == 1
 
-    def test_only_what_is_asked_for(self, worker: Commits) -> None:
-        """A worker that gets a partition commits what was held of it; others hold theirs on."""
+    def test_flush_commits_only_the_requested_partitions(self, worker: Commits) -> None:
         other = open_commits(worker.location)
         assert other.hold({"readings": readings(2, seq=2)}, [link(worker, 2)])
         assert worker.hold({"readings": readings(4, seq=3)}, [link(worker, 5, partition=1)])
@@ -125,18 +118,16 @@ class TestSettling:
         assert count(worker.location) == 9
 
 
-class TestWhatIsNotHeld:
-    def test_what_makes_a_table_or_a_column(self, worker: Commits) -> None:
-        """Readers would have to know of it."""
+class TestRowsThatMustBeCommitted:
+    def test_rows_that_add_a_table_or_column_are_not_exposed(self, worker: Commits) -> None:
         assert not worker.hold({"own": readings(1)}, [link(worker, 2)])
         assert not worker.hold({"readings": readings(1).append_column("more", [[1]])}, [link(worker, 2)])
 
-    def test_much(self, worker: Commits) -> None:
-        """A megabyte is worth a file."""
+    def test_rows_over_the_size_limit_are_not_exposed(self, worker: Commits) -> None:
         assert not worker.hold({"readings": readings(20_000)}, [link(worker, 2)])
 
-    def test_what_goes_on_from_what_is_not_published(self, worker: Commits) -> None:
-        """It would hide what was held before that."""
+    def test_rows_after_an_unpublished_commit_are_not_exposed(self, worker: Commits) -> None:
+        """They would hide the rows that were exposed before that commit."""
         worker.commit(worker.prepare({"readings": readings(1, seq=2)}, [link(worker, 2)]))
         assert not worker.hold({"readings": readings(1, seq=3)}, [link(worker, 3)])
         worker.publish()

@@ -1,4 +1,4 @@
-"""Until when a lake is complete, and what is missing."""
+"""Tests of the report on how far the lake is complete for each device."""
 
 from __future__ import annotations
 
@@ -28,8 +28,7 @@ def _run(*arguments: str) -> int:
     return int(parsed.run(parsed))
 
 
-def test_each_device_has_its_watermark_its_newest_reading_and_its_gaps(tmp_path: Path) -> None:
-    """From the dedup state, the partial aggregates, the table of what was skipped, and the dead letters."""
+def test_status_has_each_devices_acknowledged_seq_newest_reading_and_gaps(tmp_path: Path) -> None:
     status = lake_status(landed_lake(tmp_path)._commits)
     by_name = {device.device: device for device in status.devices}
     assert list(by_name) == ["pi4", "pi5", "pi6"]
@@ -47,8 +46,7 @@ def test_each_device_has_its_watermark_its_newest_reading_and_its_gaps(tmp_path:
     assert status.transaction == status.published > 0
 
 
-def test_decided_transactions_wait_until_they_are_published(tmp_path: Path) -> None:
-    """They count as landed, and are told as not visible yet."""
+def test_status_counts_unpublished_commits(tmp_path: Path) -> None:
     here = landed_lake(tmp_path)
     number = here._commits.commit(here._commits.prepare({"readings": readings(1)}))
     status = lake_status(lake.open(tmp_path)._commits)
@@ -56,16 +54,14 @@ def test_decided_transactions_wait_until_they_are_published(tmp_path: Path) -> N
     assert status.published < number
 
 
-def test_an_empty_lake_has_no_devices(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Nothing has landed, which is no error."""
+def test_status_of_an_empty_lake_has_no_devices(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     lake.open(tmp_path, create=True)
     assert _run("status", "--dir", str(tmp_path)) == 0
     assert capsys.readouterr().out == "no device has data in the lake yet\nno transaction yet\n"
 
 
 @pytest.mark.slow
-def test_the_time_received_is_looked_up_in_the_newest_files_only(tmp_path: Path) -> None:
-    """A device that is not in them was received before them."""
+def test_receive_time_is_read_only_from_the_newest_files(tmp_path: Path) -> None:
     here = lake.open(tmp_path, create=True)
     for index in range(FILES_READ_MAX + 1):
         rows = readings(1, seq=index, device="old" if index == 0 else "new")
@@ -80,8 +76,7 @@ def test_the_time_received_is_looked_up_in_the_newest_files_only(tmp_path: Path)
     assert (devices["old"].received_at, devices["old"].received_before) == (None, moment(0))
 
 
-def test_a_device_without_readings_has_the_times_of_its_own_streams(tmp_path: Path) -> None:
-    """Those of its newest row in any table."""
+def test_device_without_readings_gets_its_times_from_other_streams(tmp_path: Path) -> None:
     here = landed_lake(tmp_path)
     link = Link(
         job="readings", partition=1, origin_transaction=0, offset=12, topic_id="t", last_record_crc=None,
@@ -92,8 +87,7 @@ def test_a_device_without_readings_has_the_times_of_its_own_streams(tmp_path: Pa
     assert (door.complete_until, door.received_at) == (moment(4), moment(0))
 
 
-def test_a_reading_with_a_time_that_is_none_hides_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Nanoseconds taken for microseconds, or the least of 64 bits: no device's newest reading, and no error."""
+def test_out_of_range_timestamp_is_not_the_newest_reading(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     here = landed_lake(tmp_path)
     for seq, ts in enumerate((START_US * 1000, -(1 << 63), (1 << 63) - 1), 9):
         column = pa.array([ts], pa.int64()).cast(pa.timestamp("us", "UTC"))
@@ -104,8 +98,8 @@ def test_a_reading_with_a_time_that_is_none_hides_nothing(tmp_path: Path, capsys
     assert "2026-09-21 14:13:29Z" in capsys.readouterr().out
 
 
-def test_a_state_that_cannot_be_read_is_an_error(tmp_path: Path) -> None:
-    """A newer version's state must not be called complete."""
+def test_unreadable_job_state_raises(tmp_path: Path) -> None:
+    """State written by a newer version must not be reported as complete."""
     here = lake.open(tmp_path, create=True)
     link = Link(
         job="readings", partition=0, origin_transaction=0, offset=1, topic_id="t", last_record_crc=None, state=b"what"
@@ -115,8 +109,9 @@ def test_a_state_that_cannot_be_read_is_an_error(tmp_path: Path) -> None:
         lake_status(here._commits)
 
 
-def test_status_for_people(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A line a device, the gaps, the last transaction."""
+def test_status_command_prints_devices_gaps_and_the_last_transaction(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     landed_lake(tmp_path / "lake")
     assert _run("status", "--dir", str(tmp_path)) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -136,16 +131,14 @@ def test_status_for_people(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
         _run("status", "--dir", str(tmp_path), "--device", "pi44")
 
 
-def test_status_tells_what_waits(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """And asks for the worker that should make it visible."""
+def test_status_command_reports_unpublished_commits(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     here = landed_lake(tmp_path)
     here._commits.commit(here._commits.prepare({"readings": readings(1)}))
     _run("status", "--dir", str(tmp_path))
     assert "1 committed but not visible yet" in capsys.readouterr().out
 
 
-def test_status_for_programs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """One object with epochs and gaps."""
+def test_status_command_prints_json_with_epochs_and_gaps(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     landed_lake(tmp_path)
     assert _run("status", "--dir", str(tmp_path), "--json") == 0
     (line,) = capsys.readouterr().out.splitlines()
@@ -156,8 +149,7 @@ def test_status_for_programs(tmp_path: Path, capsys: pytest.CaptureFixture[str])
     assert status["transaction_age_s"] is not None
 
 
-def test_only_some_gaps_are_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A terminal gets twenty; how many there are is said."""
+def test_status_command_limits_the_gaps_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     count = 150
     here = lake.open(tmp_path, create=True)
     columns = {

@@ -1,4 +1,4 @@
-"""The register of devices: set by hand and by spreadsheet, and asked with the readings."""
+"""Tests of the device registry: setting values, spreadsheet import and export, and the SQL views."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def place(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def devices(place: Path, capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str]]:
-    """`edgewater devices ...`: the exit status, and what it says."""
+    """Return a function that runs `edgewater devices ...` and returns its exit status and output."""
 
     def run(command: str, *arguments: object) -> tuple[int, str]:
         status = main(["devices", command, *map(str, arguments), "--dir", str(place)])
@@ -34,8 +34,7 @@ def devices(place: Path, capsys: pytest.CaptureFixture[str]) -> Callable[..., tu
     return run
 
 
-def test_what_is_set_is_asked_with_the_readings(place: Path, devices: Callable[..., tuple[int, str]]) -> None:
-    """A device without a word about it is there, too; a later change leaves the others as they are."""
+def test_set_values_appear_in_the_sql_views(place: Path, devices: Callable[..., tuple[int, str]]) -> None:
     assert devices("set", "pump-7", "site=north", "label.kind=pump", "temperature.unit=°C") == (
         0,
         "pump-7: 3 changes\n",
@@ -72,8 +71,9 @@ def test_what_is_set_is_asked_with_the_readings(place: Path, devices: Callable[.
         (("pump-7", "north"), "write KEY=VALUE"),
     ],
 )
-def test_mistakes(devices: Callable[..., tuple[int, str]], arguments: tuple[str, ...], why: str) -> None:
-    """With what was probably meant."""
+def test_invalid_set_is_rejected_with_a_suggestion(
+    devices: Callable[..., tuple[int, str]], arguments: tuple[str, ...], why: str
+) -> None:
     devices("set", "pump-7", "label.kind=pump")
     status, said = devices("set", *arguments)
     assert status == 1
@@ -83,8 +83,9 @@ def test_mistakes(devices: Callable[..., tuple[int, str]], arguments: tuple[str,
 
 class TestSpreadsheets:
     @pytest.mark.slow
-    def test_there_and_back(self, place: Path, devices: Callable[..., tuple[int, str]], tmp_path: Path) -> None:
-        """As a German spreadsheet saves it; a text that begins like a formula stays one."""
+    def test_export_and_import_round_trip(
+        self, place: Path, devices: Callable[..., tuple[int, str]], tmp_path: Path
+    ) -> None:
         file = tmp_path / "devices.csv"
         devices("set", "pump-7", "name=-1 floor", "temperature.high=80.5")
         assert devices("export", file) == (0, f"{file}: 2 devices\n")
@@ -96,8 +97,9 @@ class TestSpreadsheets:
         assert devices("show", "pump-7")[1].splitlines() == ["name=-1 floor", "temperature.high=81.5"]
         assert devices("show", "MAR-7")[1] == "name=Mühle\n"
 
-    def test_what_was_changed_meanwhile(self, devices: Callable[..., tuple[int, str]], tmp_path: Path) -> None:
-        """Is not undone."""
+    def test_import_does_not_overwrite_a_concurrent_change(
+        self, devices: Callable[..., tuple[int, str]], tmp_path: Path
+    ) -> None:
         file = tmp_path / "devices.csv"
         devices("set", "pump-7", "site=north")
         devices("export", file)
@@ -107,8 +109,9 @@ class TestSpreadsheets:
         assert "devices.csv:3: 'pump-7' was changed at" in said
         assert devices("show", "pump-7")[1] == "site=south\n"
 
-    def test_a_name_that_became_a_date(self, devices: Callable[..., tuple[int, str]], tmp_path: Path) -> None:
-        """And nothing of the file is taken."""
+    def test_import_rejects_a_device_name_turned_into_a_date(
+        self, devices: Callable[..., tuple[int, str]], tmp_path: Path
+    ) -> None:
         file = tmp_path / "devices.csv"
         file.write_text("device;site\npump-7;north\n07. Mär;south\n", "utf-8")
         status, said = devices("import", file)
@@ -124,8 +127,7 @@ class TestSpreadsheets:
             'name, "device", expected, T.high\r"A\u2028B", pump-7, 0, 80.5\rA\u2028B,pump-7,0,80.5',
         ],
     )
-    def test_as_people_save_it(self, devices, tmp_path, text) -> None:
-        """Each says the same."""
+    def test_import_accepts_common_csv_dialects(self, devices, tmp_path, text) -> None:
         (tmp_path / "devices.csv").write_bytes(text.encode())
         assert devices("import", tmp_path / "devices.csv") == (0, "1 of 1 device changed\n")
         with lake.open(tmp_path / "lake") as here:
@@ -144,8 +146,7 @@ class TestSpreadsheets:
             ("name,site\npump-7,north\n", "no column device"),
         ],
     )
-    def test_what_could_be_misread(self, devices, tmp_path, text, why) -> None:
-        """Is refused with its line, and nothing is taken."""
+    def test_import_rejects_ambiguous_values_with_their_line(self, devices, tmp_path, text, why) -> None:
         (tmp_path / "devices.csv").write_text(text)
         status, said = devices("import", tmp_path / "devices.csv")
         assert (status, why in said) == (1, True), said

@@ -1,4 +1,4 @@
-"""Maintenance's decisions and its steps on small lakes: what is merged, expired and deleted, and what never is."""
+"""Tests of maintenance: compaction, retention, vacuum, throttling and the worker's maintenance thread."""
 
 from __future__ import annotations
 
@@ -47,29 +47,26 @@ LIMITS = Limits(1_000_000, 1_000_000)
 
 
 def facts(*rows: int) -> list[FileFacts]:
-    """Files of so many rows."""
+    """Return file statistics with the given row counts."""
     return [FileFacts(f"{index:03d}", 10 * count, count) for index, count in enumerate(rows)]
 
 
 # Merging
 
 
-def test_too_few_files_are_left_alone() -> None:
-    """One file less than FILES_MIN, none; FILES_MIN equal ones, all."""
+def test_compaction_needs_a_minimum_number_of_files() -> None:
     assert to_merge(facts(*[5] * (FILES_MIN - 1)), LIMITS) == ()
     assert len(to_merge(facts(*[5] * FILES_MIN), LIMITS)) == FILES_MIN
 
 
-def test_a_large_file_waits_until_the_others_are_enough() -> None:
-    """It is merged when it holds at most 1 / GROWTH of the rows."""
+def test_large_file_is_merged_only_with_enough_other_rows() -> None:
     small = [5] * FILES_MIN
     large = sum(small) // (GROWTH - 1)
     assert len(to_merge(facts(*small, large), LIMITS)) == FILES_MIN + 1
     assert len(to_merge(facts(*small, large + 1), LIMITS)) == FILES_MIN
 
 
-def test_a_merge_has_limits() -> None:
-    """Bytes and rows of all files; and what has half of either is done with."""
+def test_merge_respects_byte_and_row_limits() -> None:
     assert len(to_merge(facts(*[100] * 50), Limits(10_000, 1_000_000))) == 10
     assert len(to_merge(facts(*[100] * 50), Limits(1_000_000, 900))) == 9
     assert to_merge(facts(*[100] * 50), Limits(2000, 1_000_000)) == ()
@@ -78,8 +75,7 @@ def test_a_merge_has_limits() -> None:
 # Retention
 
 
-def test_ages_are_read() -> None:
-    """With every unit; nothing is nothing."""
+def test_retention_is_parsed_in_every_unit() -> None:
     assert parsed_retention("") == {}
     assert parsed_retention(" a=60min, b=12h,c=30d,d=2w,e=1y ,f=7200s") == {
         "a": 3600, "b": 43_200, "c": 2_592_000, "d": 1_209_600, "e": 31_536_000, "f": 7200,
@@ -87,21 +83,18 @@ def test_ages_are_read() -> None:
 
 
 @pytest.mark.parametrize("text", ["readings", "readings=30", "a=1d,a=2d", "a=5min", "a=1001y", "a=-1d", "A=1d"])
-def test_what_is_no_age_is_refused(text: str) -> None:
-    """Also one under an hour, which could only be a mistake."""
+def test_invalid_or_too_short_retention_is_rejected(text: str) -> None:
     with pytest.raises(SettingsError, match="retention"):
         parsed_retention(text)
 
 
-def test_the_time_of_a_table() -> None:
-    """`ts`, else the first timestamp; of partial rows a key."""
+def test_time_column_is_ts_or_the_first_timestamp_or_a_key() -> None:
     assert time_column(columns_of(READINGS, "readings")) == "ts"
     assert time_column(columns_of(READINGS_1M, "readings_1m")) == "minute"
     assert time_column(columns_of(pa.schema([("a", pa.int64())]), "t")) is None
 
 
-def test_whole_files_and_files_across_the_border() -> None:
-    """By highest and lowest time; rows without a time keep a file from going as a whole."""
+def test_expired_files_are_split_into_whole_and_straddling() -> None:
     old = FileFacts("old", 1, 10, 0, 99)
     across = FileFacts("across", 1, 10, 0, 100)
     nulls = FileFacts("nulls", 1, 10, 0, 99, 3)
@@ -116,17 +109,16 @@ def test_whole_files_and_files_across_the_border() -> None:
 
 
 def path(name: str, base: int = 0, table: str = "t") -> str:
-    """A data file of the staging id `name`."""
+    """Return the path of a data file of the staging id `name`."""
     return f"tables/{table}/{staging(name, base)}-0.parquet"
 
 
 def file_name(name: str, base: int = 0) -> str:
-    """The same, within its table."""
+    """Return the name of that file within its table."""
     return path(name, base).rpartition("/")[2]
 
 
-def test_what_a_lake_needs_is_not_condemned() -> None:
-    """Live files, files removed less than an hour ago or not yet out of the snapshot, what may yet be decided."""
+def test_vacuum_keeps_live_recently_removed_and_open_files() -> None:
     handmade = HandmadeLog()
     handmade.give(lease(0))
     handmade.give(decision("a", adds=(file_name("a"),)))
@@ -140,8 +132,7 @@ def test_what_a_lake_needs_is_not_condemned() -> None:
     assert (found.undated, found.ripe_us) == (False, handmade.at_us + HOUR_US)
 
 
-def test_a_removed_file_goes_after_an_hour() -> None:
-    """When a record says that it has passed; and never while a decision that removes it is not published."""
+def test_removed_file_is_deletable_after_an_hour() -> None:
     handmade = HandmadeLog()
     handmade.give(lease(0))
     handmade.give(decision("a", adds=(file_name("a"),)))
@@ -155,8 +146,7 @@ def test_a_removed_file_goes_after_an_hour() -> None:
     assert found.files == (path("a"),)
 
 
-def test_a_removed_file_is_kept_from_its_publication_on() -> None:
-    """However long that was after its decision: until then readers pin the snapshot that has it."""
+def test_retention_of_a_removed_file_starts_at_publication() -> None:
     handmade = HandmadeLog()
     handmade.give(lease(0))
     handmade.give(decision("a", adds=(file_name("a"),)))
@@ -172,8 +162,7 @@ def test_a_removed_file_is_kept_from_its_publication_on() -> None:
         assert condemned(handmade.state, [path("a")], handmade.at_us).files == files
 
 
-def test_an_orphan_is_aborted_before_its_file_goes() -> None:
-    """An hour after it was staged, by the numbers of publications; not earlier."""
+def test_orphan_is_aborted_after_an_hour_and_only_then_deleted() -> None:
     handmade = HandmadeLog()
     handmade.give(lease(0))
     handmade.give(decision("a"))
@@ -188,8 +177,7 @@ def test_an_orphan_is_aborted_before_its_file_goes() -> None:
     assert (found.orphans, found.files) == ((old,), ())
 
 
-def test_files_that_are_not_ours_stay() -> None:
-    """Whatever somebody put there."""
+def test_vacuum_keeps_foreign_files() -> None:
     found = condemned(HandmadeLog().state, ["tables/t/part-0.parquet", "tables/t/_delta_log", "states/x"], AT_US)
     assert (found.files, found.orphans, found.to_abort, found.undated) == ((), (), (), False)
 
@@ -199,32 +187,31 @@ def test_files_that_are_not_ours_stay() -> None:
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """A clock that stands."""
+    """A clock that advances only when the test moves it."""
     return ManualClock(AT_US)
 
 
 @pytest.fixture
 def here(tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> lake.Lake:
-    """An empty lake, whose maintenance finds nothing that queries of other tests have left."""
+    """An empty lake, isolated from the temporary folders of other tests' queries."""
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     return lake.open(tmp_path / "lake", create=True, clock=clock)
 
 
 def fill(here: lake.Lake, transactions: int, first: int = 1) -> None:
-    """Transactions of 4 readings with their aggregates, of two devices in turn."""
+    """Commit transactions of 4 readings with their aggregates, alternating between two devices."""
     for seq in range(first, first + transactions):
         rows = readings(4, seq=seq, device=f"d{seq % 2}")
         here.commit({"readings": rows, "readings_1m": partials_from(rows)})
 
 
 def sorted_rows(table: pa.Table) -> list[dict[str, object]]:
-    """As dictionaries, in an order of their own."""
+    """Return the rows as dicts in a deterministic order."""
     return sorted(table.to_pylist(), key=repr)
 
 
 @pytest.mark.slow
-def test_merging_keeps_rows_and_sorts_them(here: lake.Lake, tmp_path: Path) -> None:
-    """One file a table, sorted by device and time; partial rows of one key are one; nothing is new to a stream."""
+def test_compaction_preserves_and_sorts_rows(here: lake.Lake, tmp_path: Path) -> None:
     fill(here, FILES_MIN)
     before = sorted_rows(here.table("readings").scan().arrow())
     folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
@@ -250,8 +237,7 @@ def test_merging_keeps_rows_and_sorts_them(here: lake.Lake, tmp_path: Path) -> N
     assert DeltaTable(tmp_path / "lake/tables/readings").to_pyarrow_table().num_rows == 4 * FILES_MIN
 
 
-def test_a_table_without_device_and_time_is_merged_too(here: lake.Lake) -> None:
-    """With columns that came later; nulls, NaN and all types stay what they are."""
+def test_compaction_preserves_values_in_a_table_without_device_and_time(here: lake.Lake) -> None:
     values = pa.table({"a": pa.array([None, float("nan"), -0.0]), "b": ["x", None, ""], "c": [b"\x00", None, b""]})
     for index in range(FILES_MIN):
         more = {"d": pa.array([index] * 3, pa.int8())} if index >= 4 else {}
@@ -262,8 +248,8 @@ def test_a_table_without_device_and_time_is_merged_too(here: lake.Lake) -> None:
     assert repr(sorted_rows(here.query("FROM t").arrow())) == before
 
 
-def test_partial_rows_with_nulls_at_their_ends_stay_apart(here: lake.Lake) -> None:
-    """HandmadeLog them for good would depend on the order in which they are merged."""
+def test_partial_rows_with_null_first_or_last_values_are_not_merged(here: lake.Lake) -> None:
+    """Merging them would depend on their order."""
     schema = pa.schema(
         [
             pa.field("k", pa.string(), metadata={FOLD: b"key"}),
@@ -280,9 +266,8 @@ def test_partial_rows_with_nulls_at_their_ends_stay_apart(here: lake.Lake) -> No
 
 
 @pytest.mark.slow
-def test_partial_rows_are_folded_in_pieces(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of bounded size, so that memory does not limit a merge: what a reader sees is the same, in the same order."""
-    monkeypatch.setattr(file_merging, "FOLD_ROWS", 5)
+def test_merging_partial_rows_in_chunks_gives_the_same_result(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lake.maintenance.file_merging.FOLD_ROWS", 5)
     for seq in range(1, FILES_MIN + 1):
         here.commit({"readings_1m": partials_from(readings(6, seq=seq, device=f"d{seq % 2}", step_us=60_000_000))})
     folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
@@ -294,8 +279,7 @@ def test_partial_rows_are_folded_in_pieces(here: lake.Lake, monkeypatch: pytest.
     assert len(folded) <= len(rows) < len(folded) + 6 * FILES_MIN // 5
 
 
-def test_rows_that_are_missing_stop_a_merge(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is decided, the file is gone, and the table is left alone for a while."""
+def test_merge_with_missing_rows_fails_and_suspends_the_table(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(here, FILES_MIN)
     monkeypatch.setattr(file_merging.Source, "rows", property(lambda self: 1000))
     upkeep = here._commits.maintenance()
@@ -307,10 +291,9 @@ def test_rows_that_are_missing_stop_a_merge(here: lake.Lake, monkeypatch: pytest
     assert all("readings:" not in text for text in keep(upkeep))
 
 
-def test_a_merge_without_enough_memory_is_tried_with_fewer_rows(
+def test_merge_that_runs_out_of_memory_is_retried_with_fewer_rows(
     here: lake.Lake, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """At once with half as many as it had; where they are few already, after a pause. After an hour more are tried."""
     monkeypatch.setattr("lake.maintenance.file_replacement._ROWS_MIN", 4 * FILES_MIN)
     most = 16 * FILES_MIN
     for seq in range(1, most // 4 + 1):
@@ -336,10 +319,9 @@ def test_a_merge_without_enough_memory_is_tried_with_fewer_rows(
     assert tried == [most, most // 2, most // 4, most]
 
 
-def test_a_table_that_cannot_be_read_is_left_alone(
+def test_unreadable_table_is_suspended_with_backoff(
     here: lake.Lake, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """For a while that doubles."""
     for seq in range(1, FILES_MIN + 1):
         here.commit({"readings": readings(4, seq=seq)})
     upkeep = here._commits.maintenance()
@@ -356,8 +338,7 @@ def test_a_table_that_cannot_be_read_is_left_alone(
         clock.advance(1)
 
 
-def test_a_merge_of_long_texts_holds_few_rows_at_once(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Parts are bounded in bytes, not only in rows."""
+def test_merge_of_long_strings_limits_parts_by_bytes(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_merging, "PART_BYTES", 1_000_000)
     monkeypatch.setattr(file_merging, "_BATCH_ROWS", 100)
     written = file_merging.write_parts
@@ -377,8 +358,7 @@ def test_a_merge_of_long_texts_holds_few_rows_at_once(here: lake.Lake, monkeypat
     assert max(sizes) < 1_400_000
 
 
-def test_a_merge_is_void_when_one_of_its_files_is_gone(here: lake.Lake) -> None:
-    """It gives up quietly: no row is gone or twice, and its file does not stay."""
+def test_merge_is_discarded_if_an_input_file_was_removed(here: lake.Lake) -> None:
     fill(here, FILES_MIN)
     upkeep = here._commits.maintenance()
 
@@ -403,10 +383,10 @@ def test_a_merge_is_void_when_one_of_its_files_is_gone(here: lake.Lake) -> None:
     assert len(list(folder.glob("*.parquet"))) == FILES_MIN
 
 
-def test_a_merge_that_counted_keeps_its_file(
+def test_committed_merge_keeps_its_file_after_its_staging_id_expires(
     tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Maintenance is stopped when its decision is there and before it knows, until nobody remembers the staging id."""
+    """Maintenance is paused between its commit and learning the outcome."""
     monkeypatch.setattr(
         "lake.transaction_log.log.due", lambda log_state, checkpoint: log_state.number >= checkpoint + 5
     )
@@ -429,15 +409,14 @@ def test_a_merge_that_counted_keeps_its_file(
         return created
 
     monkeypatch.setattr(TransactionLog, "_create", create_then_sleep)
-    monkeypatch.setattr(DirectoryStorage, "turn", lambda *_: nullcontext())
+    monkeypatch.setattr("lake.stores.storage.DirectoryStorage.turn", lambda *_: nullcontext())
     assert upkeep.step() is not None
     assert upkeep.report.given_up == 1
     assert len(other.snapshot().files("readings")) == 1
     assert other.query("SELECT count(*) AS n FROM readings").arrow()["n"].to_pylist() == [4 * FILES_MIN]
 
 
-def test_only_the_holder_of_the_lease_works(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
-    """Another one does nothing, until the lease is given back."""
+def test_only_the_leader_does_maintenance(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
     fill(here, FILES_MIN)
     other = lake.open(tmp_path / "lake", clock=clock)._commits.maintenance()
     assert other.step() is None
@@ -447,8 +426,7 @@ def test_only_the_holder_of_the_lease_works(here: lake.Lake, clock: ManualClock,
     assert other.report.elected
 
 
-def test_old_rows_are_taken_out(here: lake.Lake, clock: ManualClock) -> None:
-    """Whole files, and most of a file; a file with fewer old rows, and rows without a time, stay."""
+def test_retention_removes_expired_files_and_rewrites_mostly_expired_ones(here: lake.Lake, clock: ManualClock) -> None:
 
     def hours_ago(*ages: float | None) -> pa.Table:
         now = datetime.fromtimestamp(AT_US / 1e6, UTC)
@@ -471,8 +449,7 @@ def test_old_rows_are_taken_out(here: lake.Lake, clock: ManualClock) -> None:
     assert here.query("SELECT ts FROM t").arrow()["ts"].to_pylist() == [None]
 
 
-def test_rows_of_a_clock_that_was_not_set_are_as_old_as_their_arrival(here: lake.Lake, clock: ManualClock) -> None:
-    """Alone in a file, and beside others, whose age is by `ts`; a day later they go too."""
+def test_rows_with_an_unset_clock_expire_by_their_receive_time(here: lake.Lake, clock: ManualClock) -> None:
 
     def landed(*times_us: int) -> pa.Table:
         """Rows that arrive now, and are marked where their time is that of 1970."""
@@ -496,16 +473,14 @@ def test_rows_of_a_clock_that_was_not_set_are_as_old_as_their_arrival(here: lake
     assert here.query(left).arrow()["ts"].to_pylist() == []
 
 
-def test_marks_are_those_of_device_rows() -> None:
-    """A table of one's own may have columns of these names, of other types."""
+def test_unset_clock_column_is_recognised_only_with_the_right_types() -> None:
     assert has_marks(columns_of(READINGS, "readings"))
     assert not has_marks(columns_of(READINGS_1M, "readings_1m"))
     others = pa.schema([("ts", pa.timestamp("us", tz="UTC")), ("unset_clock", pa.int64())])
     assert not has_marks(columns_of(others, "t"))
 
 
-def test_old_partial_rows_are_taken_out(here: lake.Lake, clock: ManualClock) -> None:
-    """By their key; what stays is folded."""
+def test_partial_rows_expire_by_their_time_key(here: lake.Lake, clock: ManualClock) -> None:
     rows = readings(300, step_us=60_000_000)
     here.commit({"readings_1m": partials_from(rows)})
     clock.advance(4 * 3600)
@@ -516,8 +491,9 @@ def test_old_partial_rows_are_taken_out(here: lake.Lake, clock: ManualClock) -> 
     assert left[0]["low"] is None or left[0]["low"].timestamp() * 1e6 >= clock.time_us() - HOUR_US
 
 
-def test_deleted_is_what_nobody_needs_after_an_hour(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
-    """Merged files, superseded states and orphans, also when nothing is written any more; then nothing is done."""
+def test_unneeded_files_are_deleted_after_an_hour_even_in_an_idle_lake(
+    here: lake.Lake, clock: ManualClock, tmp_path: Path
+) -> None:
     here._commits.prepare({"readings": readings(4)})
     origin = 0
     for seq in range(1, FILES_MIN + 1):
@@ -545,8 +521,9 @@ def test_deleted_is_what_nobody_needs_after_an_hour(here: lake.Lake, clock: Manu
     assert keep(upkeep) == []
 
 
-def test_removed_files_go_after_a_clock_was_wrong(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
-    """A year ahead, for one transaction: what is removed later is kept for an hour all the same, and then goes."""
+def test_removed_files_still_expire_after_a_writers_clock_was_far_ahead(
+    here: lake.Lake, clock: ManualClock, tmp_path: Path
+) -> None:
     here.close()
     wrong = lake.open(here.location, clock=ManualClock(AT_US + 365 * 24 * HOUR_US))
     wrong.commit({"others": pa.table({"a": [1]})})
@@ -567,10 +544,9 @@ def test_removed_files_go_after_a_clock_was_wrong(here: lake.Lake, clock: Manual
     assert here.snapshot().rows("readings") == 4 * FILES_MIN
 
 
-def test_an_orphan_in_an_idle_lake_goes(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
-    """At most a quarter of an hour after the time for which it is kept, though nobody writes; that takes one empty
-    transaction and one abort, and an idle lake without orphans is left alone.
-    """
+def test_orphan_in_an_idle_lake_is_deleted_at_most_15_minutes_late(
+    here: lake.Lake, clock: ManualClock, tmp_path: Path
+) -> None:
     here.commit({"t": pa.table({"a": [1]})})
     upkeep = here._commits.maintenance()
     keep(upkeep)
@@ -590,8 +566,9 @@ def test_an_orphan_in_an_idle_lake_goes(here: lake.Lake, clock: ManualClock, tmp
     assert kinds == ["Decision", "Publication", "Abort"]
 
 
-def test_a_chain_that_moves_on_while_it_is_read(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its old state is deleted between the two looks: the new one is read."""
+def test_reading_a_position_retries_if_its_state_file_was_deleted(
+    here: lake.Lake, monkeypatch: pytest.MonkeyPatch
+) -> None:
 
     def commit(origin: int, state: bytes) -> int:
         link = Link(
@@ -613,8 +590,9 @@ def test_a_chain_that_moves_on_while_it_is_read(here: lake.Lake, monkeypatch: py
     assert here._commits.chain("j", 0).state == b"2" * 20_000
 
 
-def test_temporary_files_older_than_a_day_go(here: lake.Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of `create`, of deltalake's commits and checkpoints, of queries that were killed; younger ones stay."""
+def test_old_temporary_files_are_deleted_and_recent_ones_kept(
+    here: lake.Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     two_days_ago = time.time() - 2 * 86_400
     for folder in ("edgewater-query-old", "edgewater-query-new"):
@@ -639,11 +617,10 @@ def test_temporary_files_older_than_a_day_go(here: lake.Lake, tmp_path: Path, mo
     assert [path.name for path in tmp_path.glob("edgewater-query-*")] == ["edgewater-query-new"]
 
 
-# Pace and thread
+# Throttling and the maintenance thread
 
 
-def test_rests_are_in_proportion_to_work() -> None:
-    """Four times the work at a share of 0.2; a long rest in pieces."""
+def test_throttle_sleeps_in_proportion_to_work() -> None:
     clock, rests = ManualClock(), []
     pace = Pace(0.2, clock, rests.append)
     clock.advance(100)
@@ -656,8 +633,7 @@ def test_rests_are_in_proportion_to_work() -> None:
     assert rests == [pytest.approx(4.0), REST_S_MAX, pytest.approx(20.0 - REST_S_MAX)]
 
 
-def test_bytes_are_rested_for_too() -> None:
-    """In addition to the share of time, in pieces; without that budget, or without bytes, for nothing."""
+def test_throttle_also_sleeps_for_bytes() -> None:
     clock, rests = ManualClock(), []
     pace = Pace(1.0, clock, rests.append, bytes_per_s=1000.0)
     free = Pace(1.0, clock, rests.append)
@@ -670,8 +646,7 @@ def test_bytes_are_rested_for_too() -> None:
     assert rests == [0.5, 0.0, 0.0, 0.0, REST_S_MAX, 0.0, 20.0 - REST_S_MAX]
 
 
-def test_bytes_of_merges_are_counted(here: lake.Lake) -> None:
-    """Those of the files that go, and of the file that comes."""
+def test_report_counts_the_bytes_that_a_merge_reads_and_writes(here: lake.Lake) -> None:
     fill(here, FILES_MIN)
     old = sum(os.path.getsize(file) for file in here.snapshot().files("readings"))
     upkeep = here._commits.maintenance()
@@ -681,7 +656,7 @@ def test_bytes_of_merges_are_counted(here: lake.Lake) -> None:
 
 
 class Scripted:
-    """Steps that end as told."""
+    """A fake scheduler whose steps have predefined outcomes."""
 
     def __init__(self, *ends: str | Exception | None) -> None:
         self.report = Report()
@@ -689,7 +664,6 @@ class Scripted:
         self.emptied = threading.Event()
 
     def step(self, rest: Callable[[], None]) -> str | None:
-        """The next end."""
         rest()
         if not self.ends:
             self.emptied.set()
@@ -701,14 +675,13 @@ class Scripted:
 
 
 def thread(steps: Scripted, monkeypatch: pytest.MonkeyPatch) -> tuple[UpkeepThread, list[str]]:
-    """A thread that waits little."""
+    """A maintenance thread with short delays."""
     monkeypatch.setattr("stream_jobs.worker.maintenance_thread._IDLE_S", 0.001)
     alarms: list[str] = []
     return UpkeepThread(lambda: steps, 1.0, ManualClock(), alarms.append), alarms
 
 
-def test_the_thread_goes_on_after_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It counts it and pauses; landing hears nothing of it."""
+def test_maintenance_thread_counts_an_error_and_continues(monkeypatch: pytest.MonkeyPatch) -> None:
     steps = Scripted("did a", RetryError("no space left"), "did b")
     worker, alarms = thread(steps, monkeypatch)
     assert worker.fields() == {}
@@ -720,8 +693,7 @@ def test_the_thread_goes_on_after_an_error(monkeypatch: pytest.MonkeyPatch) -> N
     assert not worker._thread.is_alive()
 
 
-def test_pauses_grow_from_error_to_error_and_no_further(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What works begins them anew: errors of a month do not add up."""
+def test_maintenance_thread_backoff_resets_after_a_success(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[int] = []
 
     class Counting:
@@ -746,8 +718,7 @@ def test_pauses_grow_from_error_to_error_and_no_further(monkeypatch: pytest.Monk
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_what_nobody_foresaw_is_an_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Maintenance ends, with the reason."""
+def test_unexpected_error_stops_the_thread_with_an_alert(monkeypatch: pytest.MonkeyPatch) -> None:
     worker, alarms = thread(Scripted(ValueError("odd")), monkeypatch)
     worker.start()
     until(lambda: not worker._thread.is_alive())
@@ -756,6 +727,5 @@ def test_what_nobody_foresaw_is_an_alarm(monkeypatch: pytest.MonkeyPatch) -> Non
     worker.close()
 
 
-def test_the_policy_is_bounded() -> None:
-    """Files of 128 MiB, a quarter of a GiB of memory."""
+def test_default_policy_limits_file_size_and_memory() -> None:
     assert (Policy().file_bytes, Policy().memory_bytes) == (128 << 20, 256 << 20)

@@ -1,4 +1,4 @@
-"""What queries leave for the next one: DuckDB and lists of files, never an older answer."""
+"""Tests that queries reuse DuckDB instances and file lists, and never return stale results."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _COUNT = "SELECT count(*) FROM readings"
 
 @pytest.fixture
 def here(tmp_path: Path) -> Iterator[lake.Lake]:
-    """A lake of 10 readings, before anything is kept."""
+    """A lake with 10 readings and an empty cache."""
     connection_cache.close_kept()
     with lake.open(tmp_path / "lake", create=True) as opened:
         opened.commit({"readings": readings(10)})
@@ -35,7 +35,7 @@ def here(tmp_path: Path) -> Iterator[lake.Lake]:
 
 @pytest.fixture
 def made(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """An entry for each DuckDB that is made, and one for each Delta log that is read for its files."""
+    """Record each DuckDB instance that is created and each Delta log that is read."""
     found, connect = [], duckdb.connect
 
     def connecting(name: str) -> duckdb.DuckDBPyConnection:
@@ -55,8 +55,7 @@ def _count(source: lake.Lake | lake.Snapshot) -> object:
     return source.query(_COUNT).arrow().column(0)[0].as_py()
 
 
-def test_queries_over_the_same_share_what_is_made(here: lake.Lake, made: list[str]) -> None:
-    """Other tables, limits or rows are not the same."""
+def test_queries_on_the_same_files_and_limits_share_an_instance(here: lake.Lake, made: list[str]) -> None:
     assert [_count(here) for _ in range(3)] == [10] * 3
     assert here.query("SELECT max(value) FROM readings WHERE device = ?", ["pi4"]).arrow().num_rows == 1
     assert made == ["duckdb"]
@@ -69,8 +68,7 @@ def test_queries_over_the_same_share_what_is_made(here: lake.Lake, made: list[st
 
 
 @pytest.mark.slow
-def test_a_commit_of_another_process_is_seen_at_once(here: lake.Lake) -> None:
-    """Whoever makes it; a pinned snapshot stays as it is, between newer ones too."""
+def test_commit_of_another_process_is_seen_immediately(here: lake.Lake) -> None:
     pinned = here.snapshot()
     for seq in range(2, 4):
         before = _count(here)
@@ -84,8 +82,7 @@ def test_a_commit_of_another_process_is_seen_at_once(here: lake.Lake) -> None:
     assert _count(here.snapshot(pinned.transaction)) == 10
 
 
-def test_a_table_that_is_compacted_is_read_from_its_new_files(here: lake.Lake) -> None:
-    """The same rows, in other files, under a later version."""
+def test_compacted_table_is_read_from_its_new_files(here: lake.Lake) -> None:
     for seq in range(2, 12):
         here.commit({"readings": readings(10, seq=seq)})
     assert _count(here) == 110
@@ -94,8 +91,7 @@ def test_a_table_that_is_compacted_is_read_from_its_new_files(here: lake.Lake) -
     assert _count(here) == 60
 
 
-def test_a_query_tells_nothing_of_the_one_before(here: lake.Lake) -> None:
-    """Settings, the seed of random numbers, what is registered."""
+def test_query_inherits_no_state_from_the_previous_one(here: lake.Lake) -> None:
     settings = "SELECT * FROM duckdb_settings() ORDER BY ALL"
     first, second = (here.query(settings).arrow() for _ in range(2))
     assert first.equals(second)
@@ -122,8 +118,7 @@ def test_a_query_tells_nothing_of_the_one_before(here: lake.Lake) -> None:
         "SELECT error('no') FROM readings",
     ],
 )
-def test_what_might_leave_something_is_not_followed(here: lake.Lake, made: list[str], sql: str) -> None:
-    """Neither functions that change DuckDB, nor a query that failed."""
+def test_instance_is_not_reused_after_a_stateful_or_failed_query(here: lake.Lake, made: list[str], sql: str) -> None:
     for _ in range(2):
         try:
             here.query(sql)
@@ -132,8 +127,8 @@ def test_what_might_leave_something_is_not_followed(here: lake.Lake, made: list[
     assert made.count("duckdb") == 2
 
 
-def test_an_answer_that_nobody_reads_to_its_end_is_not_followed(here: lake.Lake, made: list[str]) -> None:
-    """What is left of it may still run."""
+def test_instance_is_not_reused_after_a_partly_read_result(here: lake.Lake, made: list[str]) -> None:
+    """The rest of the query may still be running."""
     for _ in range(2):
         with here.snapshot().stream("SELECT * FROM range(10_000_000)") as answer:
             next(iter(answer))
@@ -141,17 +136,15 @@ def test_an_answer_that_nobody_reads_to_its_end_is_not_followed(here: lake.Lake,
 
 
 @pytest.mark.slow
-def test_queries_at_once_have_their_own(here: lake.Lake) -> None:
-    """Each its DuckDB with all memory it may have; some are kept."""
+def test_concurrent_queries_get_separate_instances(here: lake.Lake) -> None:
     with ThreadPoolExecutor(8) as threads:
         assert {*threads.map(lambda _: _count(here), range(40))} == {10}
     assert 0 < len(connection_cache._kept) <= connection_cache.KEPT_MAX
 
 
-def test_a_folder_is_there_no_longer_than_its_query(
+def test_spill_folder_is_deleted_after_each_query_and_replaced_if_unavailable(
     here: lake.Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And where it cannot be made again, DuckDB is."""
     place = tmp_path / "tmp"
     place.mkdir()
     monkeypatch.setattr("tempfile.tempdir", str(place))
@@ -163,8 +156,8 @@ def test_a_folder_is_there_no_longer_than_its_query(
     assert os.listdir(place) == [taken.name]
 
 
-def test_a_forked_process_has_none(here: lake.Lake) -> None:
-    """It has not the threads either, and would wait for them when it ends."""
+def test_forked_child_inherits_no_cached_instance(here: lake.Lake) -> None:
+    """The child would wait at exit for threads that it does not have."""
     assert _count(here) == 10
     assert connection_cache._kept
     child = os.fork()
@@ -174,8 +167,7 @@ def test_a_forked_process_has_none(here: lake.Lake) -> None:
     assert _count(here) == 10
 
 
-def test_own_questions_share_one_duckdb_from_commit_to_commit(here: lake.Lake, made: list[str]) -> None:
-    """Of several threads, too; people's have theirs, which opens no other file."""
+def test_internal_queries_share_one_instance_across_commits(here: lake.Lake, made: list[str]) -> None:
 
     def count(device: str = "pi4") -> int:
         relation = here.snapshot().relation("readings")
@@ -193,8 +185,7 @@ def test_own_questions_share_one_duckdb_from_commit_to_commit(here: lake.Lake, m
         here.query("FROM read_text('/etc/hostname')")
 
 
-def test_files_in_a_store_are_read_by_one_duckdb(here: lake.Lake, made: list[str]) -> None:
-    """Others after each commit, and no query has those of another."""
+def test_object_store_queries_share_one_instance_but_not_their_files(here: lake.Lake, made: list[str]) -> None:
     relations = []
     for seq in range(2, 4):
         snapshot = here.snapshot()
@@ -207,8 +198,7 @@ def test_files_in_a_store_are_read_by_one_duckdb(here: lake.Lake, made: list[str
     assert made.count("duckdb") == 1
 
 
-def test_a_table_that_is_not_named_has_its_columns(here: lake.Lake) -> None:
-    """Of the same types, though nobody may read it."""
+def test_table_not_named_in_the_query_still_has_its_columns(here: lake.Lake) -> None:
     columns = "SELECT column_name, data_type FROM information_schema.columns WHERE table_name = "
     named, unnamed = (here.query(columns + name).arrow() for name in ("'readings_1m'", "'readings_' || '1m'"))
     assert named.num_rows == 20

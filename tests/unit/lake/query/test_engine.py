@@ -1,4 +1,4 @@
-"""SQL over a snapshot: it answers, it reads the lake's files, and it can do nothing else."""
+"""Tests of SQL on a snapshot: queries can read the lake's files, and nothing else."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _ENDLESS = "SELECT count(*) FROM range(1000000) a, range(1000000) b WHERE hash(a
 
 @pytest.fixture(scope="module")
 def snapshot(tmp_path_factory: pytest.TempPathFactory) -> lake.Snapshot:
-    """A lake of two devices, two files each, in a folder whose name is full of traps."""
+    """A lake with two files for each of two devices, in a folder whose name has special characters."""
     folder = tmp_path_factory.mktemp("traps") / "site=a*b[c]?d'e"
     with lake.open(folder, create=True) as here:
         for seq, device in enumerate(("pi4", "pi5", "pi4", "pi5")):
@@ -43,23 +43,20 @@ def _value(snapshot: lake.Snapshot, sql: str) -> object:
     return snapshot.query(sql).arrow().column(0)[0].as_py()
 
 
-def test_rows_are_there_and_columns_are_the_tables(snapshot: lake.Snapshot) -> None:
-    """All files of the snapshot, no column from the folder's name, timestamps in UTC."""
+def test_query_returns_all_rows_with_exactly_the_tables_columns(snapshot: lake.Snapshot) -> None:
     answer = snapshot.query("SELECT * FROM readings").arrow()
     assert answer.num_rows == 400
     assert answer.column_names == KNOWN_TABLES["readings"].names
     assert answer.schema.field("ts").type == pa.timestamp("us", tz="UTC")
 
 
-def test_a_mergeable_table_is_folded_and_its_partials_can_be_seen(snapshot: lake.Snapshot) -> None:
-    """One row a device, name and minute; below it the partial rows."""
+def test_mergeable_table_is_merged_and_its_partials_are_readable(snapshot: lake.Snapshot) -> None:
     assert _value(snapshot, "SELECT count(*) FROM readings_1m") == 8
     assert _value(snapshot, "SELECT count(*) FROM readings_1m_partials") == 16
     assert _value(snapshot, "SELECT sum(count) FROM readings_1m WHERE device = 'pi4'") == 200
 
 
-def test_sql_of_every_day(snapshot: lake.Snapshot) -> None:
-    """Joins, windows, common table expressions, parameters, DESCRIBE, a trailing semicolon, a comment."""
+def test_common_sql_features_work(snapshot: lake.Snapshot) -> None:
     assert _value(
         snapshot, "WITH r AS (SELECT * FROM readings) SELECT count(*) FROM r JOIN readings_1m USING (device, name)"
     )
@@ -73,8 +70,7 @@ def test_sql_of_every_day(snapshot: lake.Snapshot) -> None:
     assert "readings_1m_partials" in snapshot.query("SHOW TABLES").csv()
 
 
-def test_tables_that_are_not_there_yet_are_empty(snapshot: lake.Snapshot, tmp_path: Path) -> None:
-    """The tables everybody knows can be asked for in any lake, with their schema, also before the first transaction."""
+def test_builtin_tables_are_empty_before_they_exist(snapshot: lake.Snapshot, tmp_path: Path) -> None:
     assert _value(snapshot, "SELECT count(*) FROM dead_letters") == 0
     empty = lake.open(tmp_path / "empty", create=True).snapshot()
     assert empty.transaction == 0
@@ -85,8 +81,7 @@ def test_tables_that_are_not_there_yet_are_empty(snapshot: lake.Snapshot, tmp_pa
         assert [field.type for field in answer.schema] == [field.type for field in schema]
 
 
-def test_a_table_without_files_is_empty(tmp_path: Path) -> None:
-    """A table that was created without rows has its columns."""
+def test_table_without_files_is_empty_but_has_columns(tmp_path: Path) -> None:
     here = lake.open(tmp_path, create=True)
     here.commit({"things": pa.table({"a": pa.array([], pa.int32())})})
     snapshot = here.snapshot()
@@ -124,8 +119,7 @@ def test_a_table_without_files_is_empty(tmp_path: Path) -> None:
         "-- nothing",
     ],
 )
-def test_whatever_is_not_one_select_is_refused(snapshot: lake.Snapshot, tmp_path: Path, sql: str) -> None:
-    """Each statement that could change anything, several statements, and none."""
+def test_anything_but_one_select_is_rejected(snapshot: lake.Snapshot, tmp_path: Path, sql: str) -> None:
     out, file = tmp_path / "out", Path(snapshot.files("readings")[0])
     before = file.read_bytes()
     with pytest.raises(RejectError, match=r"one SELECT statement|reads the lake's tables|the query failed"):
@@ -181,8 +175,7 @@ def test_whatever_is_not_one_select_is_refused(snapshot: lake.Snapshot, tmp_path
         "WITH w AS (COPY readings TO '{out}') SELECT * FROM w",
     ],
 )
-def test_a_select_reaches_nothing_but_the_snapshot(snapshot: lake.Snapshot, tmp_path: Path, sql: str) -> None:
-    """No other file, no undecided one, no network, no environment; nothing is written."""
+def test_select_cannot_access_anything_outside_the_snapshot(snapshot: lake.Snapshot, tmp_path: Path, sql: str) -> None:
     named = {Path(path).name for path in snapshot.files("readings")}
     folder = Path(snapshot.files("readings")[0]).parent
     (orphan,) = [path for path in folder.glob("*.parquet") if path.name not in named]
@@ -192,16 +185,14 @@ def test_a_select_reaches_nothing_but_the_snapshot(snapshot: lake.Snapshot, tmp_
     assert os.listdir(tmp_path) == []
 
 
-def test_python_variables_are_no_tables(snapshot: lake.Snapshot) -> None:
-    """DuckDB would find them; here the caller's memory is not the lake."""
+def test_python_variables_are_not_visible_as_tables(snapshot: lake.Snapshot) -> None:
     secret = pa.table({"secret": [1]})
     with pytest.raises(RejectError, match="secret"):
         snapshot.query("SELECT * FROM secret")
     assert secret.num_rows == 1
 
 
-def test_an_error_in_sql_is_one_clear_message(snapshot: lake.Snapshot) -> None:
-    """What DuckDB says, without a trace of our code."""
+def test_sql_error_is_one_clear_message(snapshot: lake.Snapshot) -> None:
     with pytest.raises(RejectError, match="the query failed: there is no column nothing"):
         snapshot.query("SELECT nothing FROM readings")
     with pytest.raises(RejectError, match="the query failed: there is no table nowhere"):
@@ -226,8 +217,7 @@ def test_an_error_in_sql_is_one_clear_message(snapshot: lake.Snapshot) -> None:
         ("SELECT ?::INT FROM readings", ["parameter"]),
     ],
 )  # fmt: skip
-def test_an_error_tells_the_place_and_what_was_meant(snapshot: lake.Snapshot, sql: str, lines: list[str]) -> None:
-    """The reason, a line of the SQL with carets, near names, and what there is; no extension to install."""
+def test_sql_error_shows_the_position_and_suggestions(snapshot: lake.Snapshot, sql: str, lines: list[str]) -> None:
     with pytest.raises(RejectError) as raised:
         snapshot.query(sql)
     text = str(raised.value)
@@ -236,16 +226,14 @@ def test_an_error_tells_the_place_and_what_was_meant(snapshot: lake.Snapshot, sq
     assert "pg_" not in text
 
 
-def test_a_pivot_without_values_is_told_how(snapshot: lake.Snapshot) -> None:
-    """DuckDB would make it two statements; with its values it is one."""
+def test_pivot_without_values_is_rejected_with_advice(snapshot: lake.Snapshot) -> None:
     with pytest.raises(RejectError, match="a PIVOT needs its values"):
         snapshot.query("PIVOT readings ON name USING avg(value) GROUP BY device")
     answer = snapshot.query("PIVOT readings ON name IN ('a', 'b') USING count(*) GROUP BY device ORDER BY device")
     assert answer.arrow().to_pylist()[0] == {"device": "pi4", "a": 100, "b": 100}
 
 
-def test_secrets_and_settings_tell_nothing(snapshot: lake.Snapshot) -> None:
-    """What DuckDB keeps in the home directory of whoever asks is not there."""
+def test_query_sees_no_secrets_and_a_locked_configuration(snapshot: lake.Snapshot) -> None:
     assert len(snapshot.query("SELECT * FROM duckdb_secrets()")) == 0
     external = snapshot.query(
         "SELECT current_setting('enable_external_access') AS a, current_setting('lock_configuration') AS b"
@@ -253,22 +241,20 @@ def test_secrets_and_settings_tell_nothing(snapshot: lake.Snapshot) -> None:
     assert external.arrow().to_pylist() == [{"a": False, "b": True}]
 
 
-def test_a_long_query_draws_nothing(tmp_path: Path) -> None:
-    """DuckDB's progress bar would stand in a worker's log and between the rows of an answer."""
+def test_progress_bar_is_disabled(tmp_path: Path) -> None:
+    """It would appear in workers' logs and between the rows of a result."""
     with duckdb.connect(":memory:") as connection:
         _set_up(connection, [], str(tmp_path), Limits())
         assert connection.execute("SELECT current_setting('enable_progress_bar')").fetchone() == (False,)
 
 
-def test_a_query_that_takes_too_long_is_ended(snapshot: lake.Snapshot) -> None:
-    """By its time limit; the next one is not disturbed."""
+def test_query_is_stopped_at_its_time_limit(snapshot: lake.Snapshot) -> None:
     with pytest.raises(RejectError, match=r"took longer than 0\.2 s; filter by device and time"):
         snapshot.query(_ENDLESS, timeout_s=0.2)
     assert len(snapshot.query("SELECT 1", timeout_s=DEADLINE_S)) == 1
 
 
-def test_a_query_that_needs_too_much_memory_says_so(snapshot: lake.Snapshot) -> None:
-    """For its work, or for its answer; what to do is said."""
+def test_query_over_its_memory_limit_raises_with_advice(snapshot: lake.Snapshot) -> None:
     with pytest.raises(RejectError, match=r"needs more memory than allowed: .*--memory"):
         snapshot.query("SELECT list(range) FROM range(100000000)", memory_bytes=64 * MIB)
     with pytest.raises(LimitError, match=r"the answer's size in bytes of .* --format parquet --output FILE"):
@@ -277,15 +263,14 @@ def test_a_query_that_needs_too_much_memory_says_so(snapshot: lake.Snapshot) -> 
         assert sum(batch.num_rows for batch in answer) == 20_000_000
 
 
-def test_a_stream_that_nobody_reads_on_ends(snapshot: lake.Snapshot) -> None:
-    """Leaving the context ends the query, and its folder of temporary files is gone."""
+def test_leaving_a_stream_early_stops_the_query(snapshot: lake.Snapshot) -> None:
     with snapshot.stream("SELECT range AS n FROM range(1000000000000)") as answer:
         assert answer.schema.names == ["n"]
         assert next(iter(answer)).num_rows > 0
 
 
-def test_an_error_behind_the_first_rows_is_told_too(snapshot: lake.Snapshot) -> None:
-    """Such errors come another way, through Arrow."""
+def test_error_after_the_first_batch_is_translated_too(snapshot: lake.Snapshot) -> None:
+    """Such errors arrive through Arrow instead of DuckDB."""
     sql = "SELECT (CASE WHEN range > 1000000 THEN 'x' ELSE '1' END)::INT FROM range(2000000)"
     with snapshot.stream(sql) as answer, pytest.raises(RejectError, match="Could not convert string 'x' to INT32"):
         for _ in answer:
@@ -293,29 +278,26 @@ def test_an_error_behind_the_first_rows_is_told_too(snapshot: lake.Snapshot) -> 
 
 
 @pytest.mark.parametrize("limits", [{"timeout_s": 0}, {"timeout_s": -1}, {"memory_bytes": 1}])
-def test_limits_that_no_query_keeps_are_refused(snapshot: lake.Snapshot, limits: dict[str, float]) -> None:
-    """Before anything runs."""
+def test_impossible_limits_are_rejected(snapshot: lake.Snapshot, limits: dict[str, float]) -> None:
     with pytest.raises(RejectError, match="give more, or none"):
         snapshot.query("SELECT 1", **limits)  # type: ignore[arg-type]
 
 
-def test_a_table_that_is_reached_without_its_name_is_an_error() -> None:
-    """Files are looked up for tables that the query names; another way to a table must not find it empty."""
+def test_reading_a_table_without_naming_it_raises() -> None:
+    """Files are listed only for named tables, so the table would otherwise look empty."""
     relation = Relation("t", (Column("a", "long"),), None)
     with pytest.raises(RejectError, match="has to be named plainly"):
         run([relation], "SELECT * FROM t")
     assert run([relation], "DESCRIBE t").arrow().num_rows == 1
 
 
-def test_files_with_fewer_columns_have_nulls_for_the_others(snapshot: lake.Snapshot) -> None:
-    """A table that got a column later reads its older files with nulls, also when no file has it yet."""
+def test_columns_missing_from_files_are_null(snapshot: lake.Snapshot) -> None:
     columns = (Column("name", "string"), Column("added", "long"))
     answer = run([Relation("t", columns, snapshot.files("readings"), True)], "SELECT name, added FROM t").arrow()
     assert (answer.num_rows, answer["added"].null_count) == (400, 400)
 
 
-def test_scan_chooses_columns_devices_and_times(snapshot: lake.Snapshot) -> None:
-    """Filters hold for each row, whichever files are read."""
+def test_scan_filters_by_column_device_and_time(snapshot: lake.Snapshot) -> None:
     start = datetime.fromtimestamp(START_US / 1e6, UTC)
     rows = snapshot.scan(
         "readings",
@@ -334,7 +316,6 @@ def test_scan_chooses_columns_devices_and_times(snapshot: lake.Snapshot) -> None
 
 
 def test_scan_skips_files_by_their_statistics(snapshot: lake.Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of four files, the two of the device are read; outside all times, none."""
     read: list[int] = []
 
     def counting(relations: list[Relation], sql: str, parameters: list[object]) -> lake.Result:
@@ -348,8 +329,7 @@ def test_scan_skips_files_by_their_statistics(snapshot: lake.Snapshot, monkeypat
     assert read == [2, 0, 0]
 
 
-def test_a_table_is_scanned_into_any_frame(snapshot: lake.Snapshot) -> None:
-    """Moments as text, with any zone; Arrow, pandas, Polars, and whoever takes an Arrow stream."""
+def test_scan_result_converts_to_arrow_pandas_and_polars(snapshot: lake.Snapshot) -> None:
     start = datetime.fromtimestamp(START_US / 1e6, UTC)
     table = snapshot.table("readings")
     assert table.name == "readings"
@@ -382,21 +362,21 @@ def test_a_table_is_scanned_into_any_frame(snapshot: lake.Snapshot) -> None:
         ({"table": "readings", "start": datetime(2026, 1, 1)}, "has no time zone"),  # noqa: DTZ001
     ],
 )
-def test_scan_says_what_is_wrong(snapshot: lake.Snapshot, arguments: dict[str, object], message: str) -> None:
-    """An unknown table or column, a moment without a zone."""
+def test_scan_rejects_unknown_names_and_times_without_a_zone(
+    snapshot: lake.Snapshot, arguments: dict[str, object], message: str
+) -> None:
     with pytest.raises(RejectError, match=message):
         snapshot.scan(**arguments)  # type: ignore[arg-type]
 
 
-def test_temporary_files_of_a_query_are_bounded(tmp_path: Path) -> None:
-    """DuckDB's own limit is nine tenths of the free disk."""
+def test_temporary_disk_space_is_limited(tmp_path: Path) -> None:
+    """DuckDB's default is 90 % of the free disk space."""
     with duckdb.connect(":memory:") as connection:
         _set_up(connection, [], str(tmp_path), Limits())
         assert connection.execute("SELECT current_setting('max_temp_directory_size')").fetchone() == ("14.9 GiB",)
 
 
-def test_ctrl_c_stays_with_a_program_that_handles_it(snapshot: lake.Snapshot) -> None:
-    """A query takes it only from Python's own handler, and never in another thread, where it could not."""
+def test_query_leaves_a_custom_sigint_handler_in_place(snapshot: lake.Snapshot) -> None:
     with ThreadPoolExecutor() as threads:
         assert threads.submit(_value, snapshot, "SELECT 1").result() == 1
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)

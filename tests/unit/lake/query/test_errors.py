@@ -1,4 +1,4 @@
-"""Why a query failed, in words that help: texts that DuckDB gives, and what becomes of them."""
+"""Tests of turning DuckDB's errors into helpful messages."""
 
 from __future__ import annotations
 
@@ -40,19 +40,16 @@ _PLACE = "LINE 1: FROM reading\n             ^"
         ("Invalid Input Error: \x1b[2J\tx", "\\x1b[2J  x"),
     ],
 )
-def test_reasons_become_texts(reason: str, text: str) -> None:
-    """The place stays, what DuckDB proposes goes, what this lake has comes."""
+def test_explanation_keeps_the_position_and_replaces_suggestions(reason: str, text: str) -> None:
     assert explained(reason, "SELECT 1 FROM readings r", RELATIONS) == f"the query failed: {text}"
 
 
-def test_a_file_is_refused_by_name() -> None:
-    """And it is said what a query may read."""
+def test_permission_error_says_what_a_query_may_read() -> None:
     text = explained('Permission Error: Cannot access file "/etc/passwd"', "", RELATIONS)
     assert text == 'a query reads the lake\'s tables and nothing else: Cannot access file "/etc/passwd"'
 
 
-def test_memory_and_disk_are_told_apart() -> None:
-    """Both say what to do; DuckDB's settings, which nobody can change here, are left out."""
+def test_out_of_memory_and_out_of_disk_get_different_messages() -> None:
     memory = explained("Out of Memory Error: failed to allocate data of size 16.0 MiB (1/2 used)\n\n* SET x", "", {})
     assert memory.startswith("the query needs more memory than allowed: failed to allocate data of size 16.0 MiB")
     assert "SET" not in memory
@@ -60,8 +57,7 @@ def test_memory_and_disk_are_told_apart() -> None:
     assert disk.startswith("the query needs more temporary disk space than allowed: ")
 
 
-def test_long_lists_are_cut() -> None:
-    """A lake of many tables does not fill the screen."""
+def test_long_list_of_names_is_truncated() -> None:
     many = {f"t{index:03}": ["a"] for index in range(NAMES_MAX + 5)}
     text = explained("Catalog Error: Table with name x does not exist!", "", many)
     assert text.endswith(" and 5 more")

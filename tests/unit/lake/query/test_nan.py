@@ -1,7 +1,8 @@
-"""Rows with NaN are found, left out and counted as DuckDB does it with the same rows in a table of its own.
+"""Tests that queries treat NaN in the lake exactly as DuckDB does in its own tables.
 
-Parquet's bounds leave NaN out. Files of earlier versions have such bounds for floats, today's have none where NaN may
-be among the values."""
+Parquet's bounds omit NaN. Files from earlier releases have such bounds for floats. Current files have none if they may
+contain NaN.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +88,7 @@ def _about(sql: str, table: str, column: str) -> str:
 
 
 def _rows(answer: pa.Table) -> str:
-    """As text, in which NaN is equal to itself."""
+    """Return the rows as text, so that NaN equals itself."""
     return repr([tuple(row.values()) for row in answer.to_pylist()])
 
 
@@ -97,7 +98,7 @@ def _bounds_of_all_columns(seen: parquet_writer._Seen, *, is_whole: bool) -> lis
 
 @pytest.fixture(scope="module")
 def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[lake.Snapshot]:
-    """The tables, in files with bounds of all columns."""
+    """The test tables, in files that have bounds for all columns."""
     with lake.open(tmp_path_factory.mktemp("nan"), create=True) as here:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(parquet_writer._Seen, "bounded", _bounds_of_all_columns)
@@ -108,7 +109,7 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[lake.Snapshot
 
 @pytest.fixture(scope="module")
 def plain() -> Iterator[duckdb.DuckDBPyConnection]:
-    """The same rows in tables of DuckDB's own."""
+    """The same rows in DuckDB's own tables."""
     with duckdb.connect() as connection:
         for table in _FILES:
             connection.register("given", pa.concat_tables(_parts(table)))
@@ -118,10 +119,10 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("place", ["directory", "store"])
-def test_answers_are_those_of_duckdbs_own_tables(
+def test_results_equal_those_of_native_duckdb_tables(
     snapshot: lake.Snapshot, plain: duckdb.DuckDBPyConnection, place: str
 ) -> None:
-    """Files in a store are read through pyarrow, which has bounds and an order of its own."""
+    """Object store files are read through pyarrow, which prunes and orders in its own way."""
     relations = [snapshot.relation(table) for table in _FILES]
     if place == "store":
         relations = [
@@ -142,10 +143,9 @@ def test_answers_are_those_of_duckdbs_own_tables(
 
 
 @pytest.mark.parametrize("where", ["NOT isnan(d)", "isnan(f)", "d > 9", "f <> 1"])
-def test_a_delete_takes_the_rows_that_fulfil_its_condition(
+def test_delete_removes_exactly_the_matching_rows(
     snapshot: lake.Snapshot, plain: duckdb.DuckDBPyConnection, where: str
 ) -> None:
-    """Those and no others: what stays of their files is written anew."""
     for table in _FILES:
         gone = plain.sql(f"SELECT id FROM {table} WHERE {where}").to_arrow_table()["id"].to_pylist()
         found = removed(snapshot, table, [condition(table, where, (), snapshot.columns(table))])
@@ -157,10 +157,9 @@ def test_a_delete_takes_the_rows_that_fulfil_its_condition(
 
 
 @pytest.mark.parametrize("kind", _TYPES.values(), ids=str)
-def test_nan_survives_deletes_compaction_and_wider_columns(
+def test_nan_survives_deletes_compaction_and_widening(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: pa.DataType
 ) -> None:
-    """Each writes rows of old files anew: all of them stay but those that were to go."""
     with lake.open(tmp_path / "lake", create=True) as here:
         monkeypatch.setattr(parquet_writer._Seen, "bounded", _bounds_of_all_columns)
         for at in range(9):
@@ -185,8 +184,9 @@ def test_nan_survives_deletes_compaction_and_wider_columns(
 
 @pytest.mark.parametrize("kind", _TYPES.values(), ids=str)
 @pytest.mark.parametrize("is_merged", [False, True])
-def test_other_readers_are_not_misled(tmp_path: Path, kind: pa.DataType, is_merged: bool) -> None:
-    """Files that hold a NaN have no bounds of its column, neither in Parquet nor in Delta."""
+def test_file_with_nan_has_no_parquet_or_delta_bounds_for_that_column(
+    tmp_path: Path, kind: pa.DataType, is_merged: bool
+) -> None:
     with lake.open(tmp_path / "lake", create=True) as here:
         for at in range(8 if is_merged else 1):
             here.commit({"t": pa.table({"id": [at, at, at], "v": pa.array([1.0, _NAN, 3.0], kind)})})
@@ -206,7 +206,6 @@ def test_other_readers_are_not_misled(tmp_path: Path, kind: pa.DataType, is_merg
 
 
 def test_floats_without_nan_keep_their_bounds(tmp_path: Path) -> None:
-    """So that readers go on skipping files by them."""
     with lake.open(tmp_path / "lake", create=True) as here:
         here.commit({"t": pa.table({"v": [1.0, None, 3.0]})})
         (file,) = here.snapshot().files("t")

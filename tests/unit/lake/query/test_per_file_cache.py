@@ -1,4 +1,4 @@
-"""What is kept of each file: never an answer that the files of now would not give."""
+"""Tests that the per-file cache reads only new files and never returns stale results."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LIMITS = Limits(30.0, 500_000_000)
 
 @pytest.fixture
 def here(tmp_path: Path) -> Iterator[lake.Lake]:
-    """A lake of three files, before anything is kept."""
+    """A lake with three files and an empty cache."""
     per_file_cache._kept.clear()
     with lake.open(tmp_path / "la[k]e", create=True) as opened:
         for seq, device in enumerate(("pi4", "pi5", "pi4")):
@@ -28,26 +28,25 @@ def here(tmp_path: Path) -> Iterator[lake.Lake]:
 
 @pytest.fixture
 def read(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """How many files each question reads."""
+    """Record how many files each query reads."""
     found: list[int] = []
 
     def running(relation: lake.query.engine.Relation, *rest: object) -> object:
         found.append(len(relation.files or ()))
         return run_own(relation, *rest)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(per_file_cache, "run_own", running)
+    monkeypatch.setattr("lake.query.per_file_cache.run_own", running)
     return found
 
 
 def counted(snapshot: lake.Snapshot, device: str = "pi4") -> list[int]:
-    """The rows of `device` in each file that has some."""
+    """Return the number of rows of `device` in each file that has any."""
     relation, live = snapshot.relation("readings"), snapshot.files("readings")
     found: pa.Table = per_file_cache.by_file(relation, live, "count(*) AS rows", "device = ?", [device], LIMITS)
     return [count for count in found["rows"].to_pylist() if count]
 
 
-def test_only_new_files_are_read(here: lake.Lake, read: list[int]) -> None:
-    """Once for each question; what an older snapshot has not is not in its answer."""
+def test_repeated_query_reads_only_new_files(here: lake.Lake, read: list[int]) -> None:
     old = here.snapshot()
     assert [counted(old), counted(old), counted(old, "pi5")] == [[10, 10], [10, 10], [10]]
     assert read == [3, 3]
@@ -57,8 +56,7 @@ def test_only_new_files_are_read(here: lake.Lake, read: list[int]) -> None:
     assert read == [3, 3, 1]
 
 
-def test_removed_files_are_forgotten(here: lake.Lake, read: list[int]) -> None:
-    """Their rows are in others, which are read."""
+def test_removed_files_are_dropped_from_the_cache(here: lake.Lake, read: list[int]) -> None:
     counted(here.snapshot())
     with here.transaction() as change:
         change.delete("readings", where="value < 5")
@@ -68,13 +66,14 @@ def test_removed_files_are_forgotten(here: lake.Lake, read: list[int]) -> None:
     assert [{*known} for _, known in per_file_cache._kept.values()] == [{*files}]
 
 
-def test_what_is_kept_has_a_bound(here: lake.Lake, read: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
-    """The question that was asked longest ago goes; one that takes half of the room is not kept."""
-    monkeypatch.setattr(per_file_cache, "KEPT_BYTES", 13_000)
+def test_cache_evicts_the_oldest_query_and_skips_oversized_results(
+    here: lake.Lake, read: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("lake.query.per_file_cache.KEPT_BYTES", 13_000)
     for device in ("pi4", "pi5", "pi4", "pi6", "pi4", "pi5"):
         counted(here.snapshot(), device)
     assert read == [3, 3, 3, 3]
-    monkeypatch.setattr(per_file_cache, "KEPT_BYTES", 12_000)
+    monkeypatch.setattr("lake.query.per_file_cache.KEPT_BYTES", 12_000)
     counted(here.snapshot(), "pi7")
     counted(here.snapshot(), "pi7")
     assert read == [3] * 6

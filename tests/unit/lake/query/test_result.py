@@ -1,4 +1,4 @@
-"""The shapes in which an answer leaves."""
+"""Tests of the output formats of a query result."""
 
 from __future__ import annotations
 
@@ -37,8 +37,7 @@ def _result() -> Result:
     )
 
 
-def test_json_has_every_value() -> None:
-    """One object a line; what JSON has no number for is a string; bytes are hexadecimal; times beyond Python's too."""
+def test_json_represents_every_value() -> None:
     rows = [json.loads(line) for line in _result().json().splitlines()]
     assert rows[0] == {
         "ts": "1970-01-01 00:00:00.000000Z", "n": 1 << 60, "x": 1.5, "s": "plain", "b": "00ff", "l": [1.0, "Infinity"],
@@ -48,16 +47,14 @@ def test_json_has_every_value() -> None:
     assert "\x1b" not in _result().json()
 
 
-def test_csv_reads_back() -> None:
-    """A header, quoted text, empty nulls."""
+def test_csv_round_trips() -> None:
     rows = list(csv.DictReader(io.StringIO(_result().csv())))
     assert [row["s"] for row in rows] == ["plain", 'a,"b"\nc', "\x1b[2Jwiped"]
     assert rows[0]["ts"] == "1970-01-01 00:00:00.000000Z"
     assert (rows[0]["b"], rows[1]["n"], rows[0]["l"]) == ("00ff", "", '[1.0, "Infinity"]')
 
 
-def test_the_terminal_table_is_safe_and_aligned() -> None:
-    """Control characters are shown, not obeyed; numbers stand right; long cells are cut."""
+def test_render_escapes_control_characters_and_aligns_columns() -> None:
     text = _result().render(cell_characters_max=30)
     assert "\x1b" not in text
     assert "\\x1b[2Jwiped" in text
@@ -67,8 +64,7 @@ def test_the_terminal_table_is_safe_and_aligned() -> None:
     assert lines[-1] == "(… is cut; --format csv or json gives all)"
 
 
-def test_the_terminal_table_fits() -> None:
-    """Text is cut, numbers and times never; what has no place is named; an encoding without … has another mark."""
+def test_render_fits_the_width_by_truncating_only_text() -> None:
     table = pa.table({"name": ["a" * 40], "epoch": [1 << 60], "reason": ["b" * 40], "last": [1]})
     text = Result(table).render(width=60, ellipsis="~")
     assert text.splitlines() == [
@@ -85,29 +81,24 @@ def test_the_terminal_table_fits() -> None:
     assert len(Result(table).render(width=500).splitlines()) == 3
 
 
-def test_wide_letters_take_two_columns() -> None:
-    """Columns stay aligned on a terminal."""
+def test_render_counts_wide_characters_as_two_columns() -> None:
     lines = Result(pa.table({"s": ["你好", "ab"], "n": [1, 2]})).render().splitlines()
     assert [lines[2], lines[3]] == ["你好  1", "ab    2"]
 
 
-def test_the_terminal_table_says_what_it_leaves_out() -> None:
-    """Ten rows of a hundred, and how to get the others."""
+def test_render_reports_omitted_rows() -> None:
     text = Result(pa.table({"n": list(range(100))})).render(rows_max=10)
     assert len(text.splitlines()) == 13
     assert "(10 of 100 rows; --format csv or json gives all" in text
 
 
-def test_a_total_that_is_known_otherwise_is_told() -> None:
-    """A table made of the first rows of a long answer."""
+def test_render_reports_a_given_total() -> None:
     text = Result(pa.table({"n": [1, 2]})).render(2, total="more than 1,000,000", hint="--json")
     assert text.splitlines()[-1] == "(2 of more than 1,000,000 rows; --json, LIMIT and WHERE choose)"
     assert Result(pa.table({})).render() == "(no columns)"
 
 
-def test_csv_for_a_spreadsheet_has_no_formulas() -> None:
-    """Text, names of columns too, that a spreadsheet program would run gets a mark before it; numbers do not, nor text
-    that is one. Without it a program has its data back as it was."""
+def test_spreadsheet_csv_escapes_formulas_but_not_numbers() -> None:
     given = {
         "=1+1": "'=1+1", "+a": "'+a", "-a": "'-a", "@x": "'@x", "\tx": "'\tx", "\rx": "'\rx", "\nx": "'\nx", "-": "'-",
         "\uff1d1": "'\uff1d1", "-5+cmd|' /C calc'!A0": "'-5+cmd|' /C calc'!A0", "-5\n": "'-5\n",
@@ -137,14 +128,12 @@ def test_csv_for_a_spreadsheet_has_no_formulas() -> None:
         ((1, -1, 0), "1 mon -1 d"),
     ],
 )
-def test_intervals_are_told_as_people_do(interval: tuple[int, int, int], text: str) -> None:
-    """In their two largest units."""
+def test_interval_is_rendered_in_its_two_largest_units(interval: tuple[int, int, int], text: str) -> None:
     table = pa.table({"ago": pa.array([interval, None], pa.month_day_nano_interval())})
     assert Result(table).render().splitlines()[2].strip() == text
 
 
-def test_dictionaries_and_rare_types_have_a_form() -> None:
-    """Decimals, times of day, intervals, structs, lists of times: each as CSV, JSON and a cell."""
+def test_dictionaries_and_rare_types_work_in_every_text_format() -> None:
     table = pa.table(
         {
             "d": pa.array(["x", None]).dictionary_encode(),
@@ -163,8 +152,7 @@ def test_dictionaries_and_rare_types_have_a_form() -> None:
     assert len(Result(table).render().split("\n")) == 4
 
 
-def test_parquet_goes_into_a_pipe() -> None:
-    """No seeking is needed; a type without a form is an error that says what to do."""
+def test_parquet_is_written_to_a_pipe_and_rejects_unsupported_types() -> None:
     table = _result().arrow()
     read, write = os.pipe()
     with open(write, "wb") as output:
@@ -177,8 +165,7 @@ def test_parquet_goes_into_a_pipe() -> None:
 
 
 @pytest.mark.parametrize("kind", [UTC_US, pa.timestamp("us"), pa.timestamp("ms", tz="UTC"), pa.timestamp("ns")])
-def test_times_are_written_alike_in_few_rows_and_in_many(kind: pa.DataType) -> None:
-    """To the last digit, from the year 1 to 9999 where the unit goes so far."""
+def test_timestamps_are_formatted_alike_for_few_and_many_rows(kind: pa.DataType) -> None:
     numbers = [0, 1, -1, None, 1_790_000_000_123_456]
     if kind.unit == "us":
         numbers += [-62_135_596_800_000_000, 253_402_300_799_999_999]
@@ -187,15 +174,13 @@ def test_times_are_written_alike_in_few_rows_and_in_many(kind: pa.DataType) -> N
     assert Result(few).csv().splitlines() == Result(many).csv().splitlines()[: len(numbers) + 1]
 
 
-def test_rows_as_dictionaries_have_the_nearest_times() -> None:
-    """Python's times end with the year 9999."""
+def test_dicts_clamps_timestamps_to_the_datetime_range() -> None:
     rows = _result().dicts()
     assert [row["n"] for row in rows] == [1 << 60, None, -3]
     assert [row["ts"] and row["ts"].year for row in rows] == [1970, 9999, None]
 
 
-def test_an_answer_without_rows_has_its_columns() -> None:
-    """Headers are there, and JSON is empty."""
+def test_empty_result_keeps_its_headers() -> None:
     result = Result(pa.table({"n": pa.array([], pa.int64())}))
     assert result.render().splitlines() == ["n", "-", "(no rows)"]
     assert result.csv() == '"n"\n'
@@ -203,21 +188,18 @@ def test_an_answer_without_rows_has_its_columns() -> None:
     assert len(result) == 0
 
 
-def test_it_is_an_arrow_stream() -> None:
-    """Whoever takes the PyCapsule interface takes the answer."""
+def test_result_implements_the_arrow_stream_interface() -> None:
     again = pa.table(_result())
     assert again.drop_columns("x").equals(_result().arrow().drop_columns("x"))
     assert _result().columns == ["ts", "n", "x", "s", "b", "l"]
 
 
-def test_escaping_leaves_readable_text_alone() -> None:
-    """Letters of all languages are text; control characters, direction marks and lone bytes are not."""
+def test_escaping_changes_only_unprintable_characters() -> None:
     assert escaped("grüß 你好") == "grüß 你好"
     assert escaped("a\nb\x9b\u202e") == "a\\nb\\x9b\\u202e"
 
 
-def test_frames_of_every_kind() -> None:
-    """Under their short names and their long ones."""
+def test_result_converts_to_data_frames_under_both_method_names() -> None:
     result = Result(pa.table({"n": [1, 2]}))
     assert result.arrow()["n"].to_pylist() == [1, 2]
     assert [list(frame["n"]) for frame in (result.df(), result.pandas(), result.pl(), result.polars())] == [[1, 2]] * 4
@@ -228,10 +210,9 @@ def test_frames_of_every_kind() -> None:
 
 
 @pytest.mark.parametrize(("ask", "package"), [(Result.df, "pandas"), (Result.pl, "polars")])
-def test_a_missing_package_is_named_with_its_command(
+def test_missing_data_frame_package_raises_with_the_install_command(
     ask: Callable[[Result], object], package: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither comes with Edgewater."""
 
     def absent(name: str) -> object:
         raise ModuleNotFoundError(f"No module named {name!r}", name=name)

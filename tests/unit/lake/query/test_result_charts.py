@@ -1,4 +1,4 @@
-"""The chart of an answer: what is drawn over what, and that it fits."""
+"""Tests of drawing a query result as charts in the terminal."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ def _times(count: int, step_s: float = 60) -> list[datetime]:
     return [START + timedelta(seconds=step_s * index) for index in range(count)]
 
 
-def test_numbers_over_time_have_their_ends_below() -> None:
-    """In the order of time, whatever the order of the rows."""
+def test_time_series_is_sorted_and_has_axis_labels() -> None:
     table = pa.table({"ts": _times(4)[::-1], "value": [3.0, 2.0, 1.0, 0.0]})
     lines = charts(table, width=80)
     assert lines[0] == "value"
@@ -27,8 +26,7 @@ def test_numbers_over_time_have_their_ends_below() -> None:
     assert lines[-1].split() == ["2026-01-01", "00:00:00", "2026-01-01", "00:03:00"]
 
 
-def test_each_name_has_a_chart_of_its_own() -> None:
-    """Text names series; a name that is null is one too."""
+def test_each_name_gets_its_own_chart() -> None:
     table = pa.table({"ts": _times(6), "name": ["b", "a", None] * 2, "value": [1, 2, 3, 4, 5, 6]})
     titles = [line for line in charts(table, width=60) if line and line[0].isalpha()]
     assert titles == ["a", "b", "None"]
@@ -37,15 +35,13 @@ def test_each_name_has_a_chart_of_its_own() -> None:
     assert [line for line in lines if line.startswith("x")] == ["x low", "x high"]
 
 
-def test_gaps_in_time_are_gaps_in_the_chart() -> None:
-    """A place without a value is blank, not a line from one side to the other."""
+def test_gap_in_time_is_left_blank() -> None:
     times = _times(10)
     table = pa.table({"ts": times[:3] + times[7:], "value": [1.0] * 6})
     assert charts(table, width=80)[-2] == "1 |▁▁▁    ▁▁▁"
 
 
-def test_names_and_one_number_are_bars() -> None:
-    """From zero, with the number at the end; names of any width stand aligned."""
+def test_labels_with_one_number_each_are_drawn_as_bars() -> None:
     table = pa.table({"device": ["pi4", "你好"], "n": [4, 2]})
     assert charts(table, width=21) == ["n by device", "pi4  |█████████████ 4", "你好 |██████▌ 2"]
     lines = charts(table, width=30, ascii_only=True)
@@ -56,7 +52,6 @@ def test_names_and_one_number_are_bars() -> None:
 @pytest.mark.parametrize("width", [1, 20, 33, 80, 500])
 @pytest.mark.parametrize("ascii_only", [True, False])
 def test_no_line_is_wider_than_the_terminal(width: int, ascii_only: bool) -> None:
-    """Numbers of any size, long names, many rows."""
     count = 1000
     tables = [
         pa.table({"ts": _times(count), "value": [float(index) for index in range(count)]}),
@@ -72,8 +67,7 @@ def test_no_line_is_wider_than_the_terminal(width: int, ascii_only: bool) -> Non
         assert not ascii_only or "".join(lines).isascii()
 
 
-def test_what_cannot_be_drawn_is_left_out_or_said() -> None:
-    """Nulls, NaN and infinities are gaps; without any number left there is one line."""
+def test_nulls_and_non_finite_values_are_left_blank() -> None:
     table = pa.table({"ts": _times(4), "value": [1.0, None, float("nan"), 2.0]})
     assert charts(table, width=80)[-2] == "1 |▁  █"
     assert charts(pa.table({"ts": _times(1), "value": [float("inf")]}), width=80) == ["value", "(no values)"]
@@ -85,14 +79,12 @@ def test_what_cannot_be_drawn_is_left_out_or_said() -> None:
     "table",
     [pa.table({"s": ["x"]}), pa.table({}), pa.Table.from_arrays([pa.array([1]), pa.array([2])], names=["a", "a"])],
 )
-def test_nothing_to_draw_is_an_error(table: pa.Table) -> None:
-    """It says what a chart needs."""
+def test_result_without_a_numeric_column_is_rejected(table: pa.Table) -> None:
     with pytest.raises(RejectError, match="a chart needs a numeric column"):
         charts(table, width=80)
 
 
-def test_there_is_a_most_of_charts_and_bars() -> None:
-    """And a last line that says so."""
+def test_charts_and_bars_are_limited_with_a_note() -> None:
     names = [f"n{index:03}" for index in range(100)]
     many = pa.table({"ts": _times(100), "name": names, "value": list(range(100))})
     assert charts(many, width=80)[-1] == f"({CHARTS_MAX} of 100 charts; WHERE chooses)"
@@ -101,8 +93,7 @@ def test_there_is_a_most_of_charts_and_bars() -> None:
     assert bars[-1] == f"({BARS_MAX} of 100 bars; ORDER BY and LIMIT choose)"
 
 
-def test_dates_numbers_and_row_numbers_are_axes_too() -> None:
-    """A date, a number; without either, rows in their order."""
+def test_dates_numbers_and_row_order_can_be_the_x_axis() -> None:
     table = pa.table({"day": pa.array([0, 1], pa.date32()), "n": [1, 2]})
     assert charts(table, width=80)[-1].split() == ["1970-01-01", "1970-01-02"]
     assert charts(pa.table({"x": [0.5, 1.5], "n": [1, 2]}), width=80)[-1].split() == ["0.5", "1.5"]
@@ -111,8 +102,7 @@ def test_dates_numbers_and_row_numbers_are_axes_too() -> None:
     assert "2026-01-01 00:00:00.250000" in charts(fine, width=80)[-1]
 
 
-def test_means_with_more_digits_than_the_values_still_fit() -> None:
-    """The newest values and the last time are there, although the labels of means are wider than those of values."""
+def test_chart_fits_when_averages_have_longer_labels_than_the_values() -> None:
     minutes = pa.array(range(0, 600 * 60_000_000, 60_000_000), pa.timestamp("us", tz="UTC"))
     values = pa.array([15.0 if i % 2 else 25.0 + (i % 7 == 0) for i in range(600)])
     lines = charts(pa.table({"minute": minutes, "mean": values}), width=80)

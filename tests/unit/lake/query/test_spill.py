@@ -1,4 +1,4 @@
-"""Temporary folders of queries: a killed one's goes with the next query, those of running ones stay."""
+"""Tests of cleaning up the temporary folders of queries."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ import lake
 from lake.query.spill import delete_leftovers, spill_folder
 
 
-def test_only_the_folder_of_a_killed_query_goes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A lock is what its process had: of the killed one only the file is left."""
+def test_only_the_folder_of_a_killed_query_is_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     killed = tmp_path / "edgewater-query-killed"
     killed.mkdir()

@@ -1,4 +1,4 @@
-"""The view `wide`: readings with a column for each name."""
+"""Tests of the view `wide`, which has a column for each reading name."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ START = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 def rows(schema: pa.Schema, *given: tuple[str, int, str, Any]) -> pa.Table:
-    """Rows of (device, second, name, value), in the order in which they were measured."""
+    """Build a table from (device, second, name, value) tuples, in the order of measurement."""
     made = [
         {"device": device, "ts": START + timedelta(seconds=second), "name": name, "value": value, "epoch": 1, "seq": at}
         for at, (device, second, name, value) in enumerate(given)
@@ -31,7 +31,7 @@ def rows(schema: pa.Schema, *given: tuple[str, int, str, Any]) -> pa.Table:
 
 
 def snapshot_of(directory: Path, **tables: pa.Table) -> lake.Snapshot:
-    """A lake with these tables."""
+    """Return a snapshot of a new lake with these tables."""
     here = lake.open(directory, create=True)
     here._commits.write(tables, [])
     found = here.snapshot()
@@ -41,7 +41,7 @@ def snapshot_of(directory: Path, **tables: pa.Table) -> lake.Snapshot:
 
 @pytest.fixture(scope="module")
 def snapshot(tmp_path_factory: pytest.TempPathFactory) -> lake.Snapshot:
-    """Two devices; a name that is a column already, one that is spelled twice, and one that is number and text."""
+    """Two devices, with reading names that clash with a column, differ only in case, or are both number and text."""
     numbers = rows(
         READINGS,
         ("a", 0, "temp", 1.0), ("a", 0, "temp", 2.0), ("a", 0, "state", 1.0), ("a", 1, "temp", 3.0),
@@ -51,8 +51,7 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> lake.Snapshot:
     return snapshot_of(tmp_path_factory.mktemp("lake"), readings=numbers, readings_text=texts)
 
 
-def test_a_row_for_each_device_and_time(snapshot: lake.Snapshot) -> None:
-    """Texts too; of a name that was given twice at one time the later value."""
+def test_wide_has_one_row_per_device_and_time(snapshot: lake.Snapshot) -> None:
     found = snapshot.query(
         "SELECT ts, temp_2 AS temp, state, state_text, mode FROM wide WHERE device = 'a' ORDER BY ts"
     )
@@ -61,42 +60,36 @@ def test_a_row_for_each_device_and_time(snapshot: lake.Snapshot) -> None:
     ]  # fmt: skip
 
 
-def test_names_that_are_columns_already(snapshot: lake.Snapshot) -> None:
-    """SQL does not tell upper and lower case apart: who comes second gets a number."""
+def test_clashing_reading_names_get_a_numeric_suffix(snapshot: lake.Snapshot) -> None:
     found = snapshot.query("FROM wide WHERE device = 'b'")
     assert found.columns == ["device", "ts", "Temp", 'it\'s"odd"', "mode", "state", "state_text", "temp_2", "ts_2"]
     (row,) = found.dicts()
     assert (row["Temp"], row["ts_2"], row['it\'s"odd"'], row["temp_2"]) == (5.0, 4.0, 6.0, None)
 
 
-def test_a_number_that_is_a_name_too() -> None:
-    """No two columns have one name."""
+def test_suffix_does_not_clash_with_another_reading_name() -> None:
     found = wide_columns(["Temp", "temp", "temp_2", "device", "state", "state_text"], ["state"])
     names = [column.name.lower() for column in found]
     assert len({*names, "device", "ts"}) == len(names) + 2
     assert {column.reading: column.name for column in found}["temp_2"] == "temp_2"
 
 
-def test_more_names_than_a_view_can_have(snapshot: lake.Snapshot) -> None:
-    """Says how many there are, and how to do without."""
+def test_too_many_reading_names_raise_with_advice(snapshot: lake.Snapshot) -> None:
     with pytest.raises(LimitError, match=r"1001 exceeds its limit of 1000; .*WHERE name IN"):
         wide_columns([f"n{number}" for number in range(1001)], [])
 
 
-def test_without_readings(tmp_path: Path) -> None:
-    """There are the two columns that there always are."""
+def test_wide_without_readings_has_only_device_and_ts(tmp_path: Path) -> None:
     assert snapshot_of(tmp_path, readings=READINGS.empty_table()).query("FROM wide").columns == ["device", "ts"]
 
 
-def test_a_table_of_that_name_hides_it(tmp_path: Path) -> None:
-    """Whoever has one already keeps it."""
+def test_table_named_wide_hides_the_view(tmp_path: Path) -> None:
     mine = pa.table({"x": [5]})
     assert snapshot_of(tmp_path, wide=mine).query("FROM wide").dicts() == [{"x": 5}]
 
 
 @pytest.mark.parametrize("sql", ["SELECT mode, TEMP FROM readings", "SELECT r.temp FROM readings r"])
-def test_a_name_that_is_taken_for_a_column(snapshot: lake.Snapshot, sql: str) -> None:
-    """Everybody's first query: the error says what to write."""
+def test_reading_name_used_as_a_column_raises_with_advice(snapshot: lake.Snapshot, sql: str) -> None:
     sql = sql.replace("mode, ", "")
     with pytest.raises(
         RejectError, match=r"no column \w+, but readings of that name: write FROM wide, or WHERE name = "
@@ -104,8 +97,9 @@ def test_a_name_that_is_taken_for_a_column(snapshot: lake.Snapshot, sql: str) ->
         snapshot.query(sql)
 
 
-def test_names_are_looked_up_when_they_are_needed(snapshot: lake.Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only for `wide`, and once a file."""
+def test_reading_names_are_read_only_for_wide_and_once_per_file(
+    snapshot: lake.Snapshot, monkeypatch: pytest.MonkeyPatch
+) -> None:
     read: list[str] = []
     real = distinct_values._read_values
     monkeypatch.setattr(distinct_values, "_cache", {})
@@ -119,8 +113,7 @@ def test_names_are_looked_up_when_they_are_needed(snapshot: lake.Snapshot, monke
 
 @pytest.mark.parametrize("dictionary", [True, False])
 @pytest.mark.parametrize("count", [3, 20_000])
-def test_names_of_any_file(tmp_path: Path, dictionary: bool, count: int) -> None:
-    """All of them, also where the writer made no dictionary, or gave it up."""
+def test_distinct_values_works_without_a_complete_dictionary(tmp_path: Path, dictionary: bool, count: int) -> None:
     names = [f"{'x' * 60}{number}" for number in range(count)]
     path = str(tmp_path / "some.parquet")
     table = pa.table({"name": [*names, None] * 2})
@@ -128,8 +121,7 @@ def test_names_of_any_file(tmp_path: Path, dictionary: bool, count: int) -> None
     assert distinct_values.distinct_values([path], None) == sorted(names)
 
 
-def test_a_filter_reaches_the_files() -> None:
-    """Device and time choose rows where they are read, in both tables, and not after they were grouped."""
+def test_filter_on_wide_is_pushed_down_to_the_files() -> None:
     with duckdb.connect() as connection:
         for table, schema in (("readings", READINGS), ("readings_text", READINGS_TEXT)):
             connection.register("rows", rows(schema, ("a", 0, "x", None), ("z", 9, "x", None)))
@@ -139,8 +131,7 @@ def test_a_filter_reaches_the_files() -> None:
     assert found[0][1].count("Filters: device = 'm'") == 2
 
 
-def test_the_later_of_two_values() -> None:
-    """By epoch, then batch, then row, up to the largest epoch."""
+def test_later_value_wins_by_epoch_batch_and_row() -> None:
     places = [(EPOCH_MAX, 1, 0), (EPOCH_MAX - 1, 9, 7), (EPOCH_MAX, 2, 1), (EPOCH_MAX, 2, 0), (1, 1 << 40, 65_535)]
     row = {"device": "a", "ts": START, "name": "x"}
     given = [

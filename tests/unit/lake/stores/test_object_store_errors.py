@@ -1,4 +1,4 @@
-"""What a store's errors mean, and what of them is told."""
+"""Tests of classifying and summarizing an object store's errors."""
 
 from __future__ import annotations
 
@@ -17,16 +17,14 @@ Debug source:
 Generic { body: "<AWSAccessKeyId>AKIAEXAMPLE</AWSAccessKeyId>" }"""
 
 
-def test_a_reason_is_one_line_of_code_and_message() -> None:
-    """Neither the rest of the store's document, with the key's id, nor what is there for debugging."""
+def test_summary_has_code_and_message_but_no_key_id_or_debug_output() -> None:
     assert reason(WRONG_KEY) == (
         "Generic S3 error: Error performing GET http://127.0.0.1:9000/bucket/a in 8ms - Server returned non-2xx status "
         "code: 403 Forbidden: SignatureDoesNotMatch: The signature does not match."
     )
 
 
-def test_a_reason_has_an_end() -> None:
-    """A page of HTML, a document that breaks off, and one without a code are cut."""
+def test_summary_of_a_long_or_malformed_error_is_short() -> None:
     assert len(reason("x" * 10_000)) == REASON_CHARACTERS_MAX
     assert reason("503: <Error><Code>SlowDown</Code><Mess") == "503: SlowDown"
     assert reason("<Error/>") == "an error without a code"
@@ -45,8 +43,7 @@ def test_a_reason_has_an_end() -> None:
         ("501 Not Implemented", "use another store"),
     ],
 )
-def test_what_a_person_has_to_do(text: str, wanted: str) -> None:
-    """Where and what, with the reason."""
+def test_permanent_error_names_the_store_and_the_fix(text: str, wanted: str) -> None:
     error = stop(ADDRESS, text)
     assert error is not None
     assert wanted in str(error)
@@ -63,6 +60,5 @@ def test_what_a_person_has_to_do(text: str, wanted: str) -> None:
         "operation timed out\n\nDebug source:\n403 Forbidden AccessDenied",
     ],
 )
-def test_what_passes_is_tried_again(text: str) -> None:
-    """Nobody is called for what the next try may mend."""
+def test_temporary_error_is_not_classified_as_permanent(text: str) -> None:
     assert stop(ADDRESS, text) is None

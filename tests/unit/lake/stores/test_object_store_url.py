@@ -1,4 +1,4 @@
-"""Where an object store is: URL and variables, what is refused, and that keys are never shown."""
+"""Tests of parsing an object store's URL and environment variables."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ KEYS = {
 }
 
 
-def test_the_variables_of_other_tools() -> None:
-    """The service's own endpoint comes before the general one, AWS_REGION before AWS_DEFAULT_REGION."""
+def test_address_reads_aws_variables_in_order_of_precedence() -> None:
     address = StoreAddress.of(
         "s3://my-bucket/site=a/lake/",
         {
@@ -37,16 +36,14 @@ def test_the_variables_of_other_tools() -> None:
     }
 
 
-def test_without_variables_it_is_amazon_and_a_role() -> None:
-    """No endpoint, no keys: each library finds its own; a token without keys is nobody's."""
+def test_address_without_variables_defaults_to_amazon_and_no_keys() -> None:
     address = StoreAddress.of("s3://bucket/lake", {"AWS_SESSION_TOKEN": "left over", "AWS_ACCESS_KEY_ID": ""})
     assert address.options() == {"aws_region": "us-east-1"}
     assert address.server == "Amazon S3 in us-east-1"
     assert not address.allows_http
 
 
-def test_keys_are_not_shown() -> None:
-    """Neither by repr nor as text."""
+def test_address_hides_credentials_in_repr_and_str() -> None:
     address = StoreAddress.of("s3://bucket/lake", KEYS)
     for shown in (repr(address), str(address), address.server, f"{[address]}"):
         assert not any(value in shown for value in KEYS.values())
@@ -70,8 +67,7 @@ def test_keys_are_not_shown() -> None:
         ("s3://bucket/" + "a" * (PREFIX_BYTES_MAX + 1), f"at most {PREFIX_BYTES_MAX} bytes"),
     ],
 )
-def test_other_urls_are_refused(url: str, message: str) -> None:
-    """With what is wrong, and without a secret that somebody put there."""
+def test_invalid_url_is_rejected_without_revealing_secrets(url: str, message: str) -> None:
     assert is_url(url)
     with pytest.raises(StopError, match=message) as caught:
         StoreAddress.of(url, {})
@@ -90,8 +86,7 @@ def test_other_urls_are_refused(url: str, message: str) -> None:
         ({"AWS_ENDPOINT_URL": "ftp://host"}, "give it as https://host:port"),
     ],
 )
-def test_other_variables_are_refused(variables: dict[str, str], message: str) -> None:
-    """Half a key, and an endpoint that is none."""
+def test_incomplete_keys_or_invalid_endpoint_are_rejected(variables: dict[str, str], message: str) -> None:
     with pytest.raises(StopError, match=message) as caught:
         StoreAddress.of("s3://bucket/lake", variables)
     assert "only-me" not in str(caught.value)

@@ -1,4 +1,4 @@
-"""The local directory as storage: a name appears whole, once, and to one creator."""
+"""Tests of `DirectoryStorage`, above all that `create()` is atomic and has one winner."""
 
 from __future__ import annotations
 
@@ -19,22 +19,20 @@ from tests.kit.wait import DEADLINE_S
 
 @pytest.fixture
 def storage(tmp_path: Path) -> DirectoryStorage:
-    """An empty lake's folders."""
+    """The storage of an empty lake."""
     made = DirectoryStorage(tmp_path / "lake")
     made.make_folders()
     return made
 
 
-def test_create_is_true_once(storage: DirectoryStorage) -> None:
-    """The second creator hears that somebody was first, and the content stays the first's."""
+def test_second_create_returns_false_and_keeps_the_first_content(storage: DirectoryStorage) -> None:
     assert storage.create("transactions/x.json", b"first", "test")
     assert not storage.create("transactions/x.json", b"second", "test")
     assert storage.read("transactions/x.json") == b"first"
     assert storage.list(paths.STAGING) == []
 
 
-def test_of_many_threads_one_creates(storage: DirectoryStorage) -> None:
-    """32 threads create each of 20 names: each name has one creator, and that one's content."""
+def test_concurrent_create_has_exactly_one_winner(storage: DirectoryStorage) -> None:
     threads = 32
     won: list[list[int]] = [[] for _ in range(20)]
     gate = threading.Barrier(threads)
@@ -54,16 +52,14 @@ def test_of_many_threads_one_creates(storage: DirectoryStorage) -> None:
     assert [storage.read(f"transactions/{number}") for number in range(20)] == [b"%d" % w for (w,) in won]
 
 
-def test_what_is_not_there_is_none(storage: DirectoryStorage) -> None:
-    """Reading, measuring, listing and deleting nothing is no error."""
+def test_operations_on_a_missing_path_do_not_raise(storage: DirectoryStorage) -> None:
     assert storage.read("transactions/none") is None
     assert storage.size("transactions/none") is None
     assert storage.list("no/such/folder") == []
     storage.delete("transactions/none")
 
 
-def test_a_data_file_is_made_once_with_its_folders(storage: DirectoryStorage) -> None:
-    """A final name is never opened twice: two writers cannot mix in one file."""
+def test_open_output_creates_folders_and_never_reopens_a_file(storage: DirectoryStorage) -> None:
     path = "tables/new/file.parquet"
     with storage.open_output(path) as output:
         output.write(b"data")
@@ -73,8 +69,9 @@ def test_a_data_file_is_made_once_with_its_folders(storage: DirectoryStorage) ->
         storage.open_output(path)
 
 
-def test_a_full_disk_says_what_to_do(storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No space is an error to retry, with the next step and the same for each file, and nothing is published."""
+def test_full_disk_raises_retry_error_and_creates_nothing(
+    storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
 
     def full(descriptor: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -92,8 +89,7 @@ def _wait_alone(root: Path, here: Connection) -> None:
         here.recv()
 
 
-def test_one_process_is_alone_in_a_folder(tmp_path: Path) -> None:
-    """Another one is told to try again; when the first is killed, the next may go in."""
+def test_exclusive_lock_blocks_others_until_its_holder_is_killed(tmp_path: Path) -> None:
     storage = DirectoryStorage(tmp_path)
     storage.make_folders()
     there, here = multiprocessing.Pipe()
@@ -110,8 +106,7 @@ def test_one_process_is_alone_in_a_folder(tmp_path: Path) -> None:
         pass
 
 
-def test_a_turn_that_is_never_over_does_not_stop_others(tmp_path: Path) -> None:
-    """A process that sleeps in its turn: the next one waits a moment, and goes on without it."""
+def test_paused_writer_does_not_block_the_write_queue(tmp_path: Path) -> None:
     one, other = DirectoryStorage(tmp_path), DirectoryStorage(tmp_path)
     with one.turn("."), other.turn("."):
         pass
@@ -119,8 +114,8 @@ def test_a_turn_that_is_never_over_does_not_stop_others(tmp_path: Path) -> None:
         pass
 
 
-def test_a_path_never_leads_out_of_the_lake(storage: DirectoryStorage, tmp_path: Path) -> None:
-    """Who may write a record of the log must not delete or read other files through whoever cleans or queries."""
+def test_path_outside_the_lake_is_rejected(storage: DirectoryStorage, tmp_path: Path) -> None:
+    """A forged log record must not make other processes read or delete arbitrary files."""
     (tmp_path / "mine").write_text("precious")
     for path in ("../mine", "tables/x/../../../mine", ".."):
         for use in (storage.delete, storage.read, storage.size, storage.location, storage.open_output):

@@ -1,4 +1,4 @@
-"""Tables that take on columns: at the end, null in what was there before, for every reader, whoever adds at once."""
+"""Tests of adding columns to a table, including concurrent writers and other Delta readers."""
 
 from __future__ import annotations
 
@@ -38,8 +38,7 @@ def _folder(here: lake.Lake) -> str:
     return f"{here.location}/tables/t"
 
 
-def test_a_new_column_is_added_at_the_end_and_null_before(here: lake.Lake) -> None:
-    """Rows that have a column more bring it to the table; rows without it still fit."""
+def test_new_column_is_appended_and_null_in_older_rows(here: lake.Lake) -> None:
     first = here.commit({"t": pa.table({"a": [1]})})
     here.commit({"t": pa.table({"b": ["x"], "a": [2]})})
     here.commit({"t": pa.table({"a": [3]})})
@@ -49,16 +48,14 @@ def test_a_new_column_is_added_at_the_end_and_null_before(here: lake.Lake) -> No
     assert here.snapshot().query("SELECT a FROM t WHERE b = 'x'").arrow().to_pylist() == [{"a": 2}]
 
 
-def test_a_column_comes_without_rows_too(here: lake.Lake) -> None:
-    """An empty table that has a column more is enough."""
+def test_column_can_be_added_without_rows(here: lake.Lake) -> None:
     here.commit({"t": pa.table({"a": [1]})})
     here.commit({"t": pa.table({"a": pa.array([], pa.int64()), "on": pa.array([], pa.bool_())})})
     assert _rows(here) == [{"a": 1, "on": None}]
     assert DeltaTable(_folder(here)).schema().fields[1].name == "on"
 
 
-def test_plain_readers_read_old_and_new_files(here: lake.Lake) -> None:
-    """deltalake, Polars and DuckDB see all columns in all rows: the Delta table's own schema has them."""
+def test_other_readers_see_added_columns_in_old_and_new_files(here: lake.Lake) -> None:
     here.commit({"t": pa.table({"a": [1]})})
     here.commit({"t": pa.table({"a": [2], "b": ["x"], "at": pa.array([0], pa.timestamp("us", tz="UTC"))})})
     expected = [(1, None), (2, "x")]
@@ -83,8 +80,9 @@ def test_plain_readers_read_old_and_new_files(here: lake.Lake) -> None:
         ({"x" * 129: [1]}, "too long"),
     ],
 )
-def test_what_a_table_cannot_take_is_refused(here: lake.Lake, rows: dict[str, object], message: str) -> None:
-    """Another type, a name that some reader confuses, a type without a place; nothing is changed."""
+def test_incompatible_column_is_rejected_and_changes_nothing(
+    here: lake.Lake, rows: dict[str, object], message: str
+) -> None:
     here.commit({"t": pa.table({"a": [1]})})
     with pytest.raises(RejectError, match=message):
         here.check("t", pa.table(rows))
@@ -94,16 +92,14 @@ def test_what_a_table_cannot_take_is_refused(here: lake.Lake, rows: dict[str, ob
 
 
 @pytest.mark.slow
-def test_a_table_has_a_most_of_columns(here: lake.Lake) -> None:
-    """Those it has and the new ones count together."""
+def test_column_limit_counts_existing_and_new_columns(here: lake.Lake) -> None:
     here.commit({"t": pa.table({f"c{i}": [1] for i in range(COLUMNS_MAX - 1)})})
     here.commit({"t": pa.table({"last": [1]})})
     with pytest.raises(LimitError, match=f"columns of table t of {COLUMNS_MAX + 1} exceeds its limit of {COLUMNS_MAX}"):
         here._commits.prepare({"t": pa.table({"more": [1]})})
 
 
-def test_a_mergeable_table_takes_columns_that_fold(here: lake.Lake) -> None:
-    """A column that says how its partial rows fold is added; one that does not could never be read."""
+def test_mergeable_table_accepts_only_new_columns_with_a_merge_rule(here: lake.Lake) -> None:
     partials = partials_from(readings(10))
     here.commit({"readings_1m": partials})
     with pytest.raises(RejectError, match="folds by None"):
@@ -114,8 +110,7 @@ def test_a_mergeable_table_takes_columns_that_fold(here: lake.Lake) -> None:
     assert answer == [{"count": 10, "late": 1}] * 2
 
 
-def test_two_writers_that_add_other_columns_both_add(tmp_path: Path) -> None:
-    """Each staged before the other decided; the table has both columns, each row its own."""
+def test_concurrent_writers_can_add_different_columns(tmp_path: Path) -> None:
     one, two = lake.open(tmp_path, create=True), lake.open(tmp_path)
     one.commit({"t": pa.table({"a": [1]})})
     left, right = (
@@ -128,8 +123,7 @@ def test_two_writers_that_add_other_columns_both_add(tmp_path: Path) -> None:
     assert _rows(two) == [{"a": 1, "l": None, "r": None}, {"a": 2, "l": 1, "r": None}, {"a": 3, "l": None, "r": 1}]
 
 
-def test_two_writers_that_create_a_table_with_other_columns_both_land(tmp_path: Path) -> None:
-    """The second one's columns are added to the table that the first creates."""
+def test_concurrent_writers_can_create_a_table_with_different_columns(tmp_path: Path) -> None:
     one, two = lake.open(tmp_path, create=True), lake.open(tmp_path)
     left, right = one._commits.prepare({"t": pa.table({"a": [1]})}), two._commits.prepare({"t": pa.table({"b": ["x"]})})
     one._commits.commit(left)
@@ -139,10 +133,7 @@ def test_two_writers_that_create_a_table_with_other_columns_both_land(tmp_path: 
 
 
 @pytest.mark.parametrize("other", [{"x": ["text"]}, {"X": [1]}])
-def test_of_two_writers_that_add_what_does_not_go_together_one_is_void(
-    tmp_path: Path, other: dict[str, object]
-) -> None:
-    """One name in two types or in two spellings: the second prepares again and is told why."""
+def test_second_writer_of_a_conflicting_column_is_rejected(tmp_path: Path, other: dict[str, object]) -> None:
     one, two = lake.open(tmp_path, create=True), lake.open(tmp_path)
     one.commit({"t": pa.table({"a": [1]})})
     stale = two._commits.prepare({"t": pa.table(other)})
@@ -156,8 +147,7 @@ def test_of_two_writers_that_add_what_does_not_go_together_one_is_void(
     assert _rows(two) == [{"a": 1, "x": None}, {"a": None, "x": 1}]
 
 
-def test_a_column_that_was_added_before_a_crash_is_found_there(here: lake.Lake) -> None:
-    """The Delta commit that adds it has no transaction number: whoever applies goes on behind it."""
+def test_publish_resumes_after_a_crash_that_followed_adding_a_column(here: lake.Lake) -> None:
     here.commit({"t": pa.table({"a": [1]})})
     number = here._commits.commit(here._commits.prepare({"t": pa.table({"a": [2], "b": ["x"]})}))
     DeltaTable(_folder(here)).alter.add_columns([Field("b", PrimitiveType("string"))])
@@ -168,8 +158,8 @@ def test_a_column_that_was_added_before_a_crash_is_found_there(here: lake.Lake) 
     assert [action["operation"] for action in DeltaTable(_folder(here)).history()].count("ADD COLUMN") == 1
 
 
-def test_a_delta_table_in_other_types_stops_the_applier(here: lake.Lake) -> None:
-    """A newer Edgewater would have done that; this one does not guess."""
+def test_publish_stops_if_the_delta_table_has_unexpected_types(here: lake.Lake) -> None:
+    """A newer Edgewater may have changed them, so this one must not guess."""
     here.commit({"t": pa.table({"a": [1]})})
     here._commits.commit(here._commits.prepare({"t": pa.table({"b": ["x"]})}))
     DeltaTable(_folder(here)).alter.add_columns([Field("b", PrimitiveType("long"))])
@@ -177,8 +167,9 @@ def test_a_delta_table_in_other_types_stops_the_applier(here: lake.Lake) -> None
         here._commits.publish()
 
 
-def test_a_known_table_that_grew_takes_on_its_columns(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A lake written before `dead_letters` had `job`: queries know it at once, the table with its next rows."""
+def test_builtin_table_from_an_older_release_gains_its_new_columns(
+    here: lake.Lake, monkeypatch: pytest.MonkeyPatch
+) -> None:
     old = pa.schema([field for field in DEAD_LETTERS if field.name != "job"])
     with monkeypatch.context() as before:
         before.setitem(KNOWN_TABLES, "dead_letters", old)
@@ -192,8 +183,7 @@ def test_a_known_table_that_grew_takes_on_its_columns(here: lake.Lake, monkeypat
     assert DeltaTable(f"{here.location}/tables/dead_letters").schema().fields[-1].name == "job"
 
 
-def test_grown_only_adds() -> None:
-    """Same columns in any order, or fewer, change nothing; new ones come last; all else is refused."""
+def test_evolve_schema_appends_new_columns_and_rejects_other_changes() -> None:
     assert grown((A, B), (B, A)) == (A, B)
     assert grown((A, B), (A,)) == (A, B)
     assert grown((A,), (B, A)) == (A, B)
@@ -206,16 +196,14 @@ def test_grown_only_adds() -> None:
     assert grown((A,), tuple(Column(f"c{i}", "long") for i in range(COLUMNS_MAX))) is None
 
 
-def test_a_decision_without_schemas_grows_nothing() -> None:
-    """Nothing to refuse."""
+def test_file_type_check_accepts_additions_and_rejects_conflicts() -> None:
     log_state = LogState(Parameters())
     assert grows_only(log_state, Decision("s", {"t": Change()}))
     assert grows_only(log_state, Decision("s", {"t": Change((A, B))}))
     assert not grows_only(log_state, Decision("s", {"t": Change((A, Column("A", "long")))}))
 
 
-def test_columns_with_and_known_columns_leave_what_fits_alone() -> None:
-    """The very tuple comes back when there is nothing to add."""
+def test_schema_helpers_return_unchanged_columns_if_nothing_is_new() -> None:
     columns = columns_of(DEAD_LETTERS, "dead_letters")
     assert columns_with(columns, DEAD_LETTERS, "dead_letters") is columns
     assert known_columns(columns, "dead_letters") == columns

@@ -1,4 +1,4 @@
-"""What people who query see of clocks that were not set: the SQL of docs/query.md, run on such rows."""
+"""Run the SQL of docs/query.md on rows from a device whose clock was not set."""
 
 from __future__ import annotations
 
@@ -19,15 +19,14 @@ PAGE = Path(__file__).parents[4] / "docs" / "query.md"
 
 
 def _marked(seq: int, mark: str) -> pa.Table:
-    """Two rows a day too early, with a mark."""
+    """Return two rows that are a day too early and marked with an unset clock."""
     rows = readings(2, seq=seq)
     early = pc.subtract(rows["ts"], pa.scalar(DAY_US, pa.duration("us")))
     marks = pa.array([mark] * 2, pa.string())
     return rows.set_column(0, "ts", early).set_column(rows.num_columns - 1, "unset_clock", marks)
 
 
-def test_the_documented_sql(tmp_path: Path) -> None:
-    """Marked rows are left out, are corrected where that is known, and lie within bounds; no minute counts them."""
+def test_documented_sql_excludes_corrects_and_bounds_rows_with_an_unset_clock(tmp_path: Path) -> None:
     known, corrected, unsure = readings(2), _marked(2, "b1/7"), _marked(3, "b2/7")
     correction = {"ts": START_US, "clock": "b1/7", "shift_us": DAY_US, "device": "pi4"}
     with lake.open(tmp_path / "lake", create=True) as here:

@@ -1,4 +1,4 @@
-"""A table's Delta log after a power loss: what was not synced is removed as far as needed, and applied again."""
+"""Tests of writing a table's Delta log: recovery after a power loss, direct commits and cleanup."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _log(storage: DirectoryStorage, published: int) -> DeltaLog:
 
 @pytest.fixture
 def storage(tmp_path: Path) -> DirectoryStorage:
-    """A lake whose table has versions 0 (made), 1, 2, 3 and 4."""
+    """A lake whose table has the versions 0 (its creation) to 4."""
     made = DirectoryStorage(tmp_path)
     made.make_folders()
     log = _log(made, -1)
@@ -47,8 +47,9 @@ def _versions(storage: DirectoryStorage) -> list[int]:
 
 @pytest.mark.parametrize("torn", [b"", b'{"commitInfo":', None])
 @pytest.mark.parametrize("version", [0, 2, 3, 4])
-def test_what_power_loss_has_left_is_applied_again(storage: DirectoryStorage, version: int, torn: bytes | None) -> None:
-    """A version cut short or missing, whole ones after it: everything from there on goes, and comes back once."""
+def test_versions_from_the_first_damaged_one_are_removed_and_applied_again(
+    storage: DirectoryStorage, version: int, torn: bytes | None
+) -> None:
     path = _path(storage, version)
     path.unlink() if torn is None else path.write_bytes(torn)
     log = _log(storage, version - 1)
@@ -58,15 +59,13 @@ def test_what_power_loss_has_left_is_applied_again(storage: DirectoryStorage, ve
     assert sorted(found) == ["f1", "f2", "f3", "f4"]
 
 
-def test_what_is_whole_stays(storage: DirectoryStorage) -> None:
-    """Commits that were not published yet are found and not made again."""
+def test_intact_unpublished_versions_are_not_written_again(storage: DirectoryStorage) -> None:
     log = _log(storage, 2)
     assert log.commit(COLUMNS, CHANGES, 4, 0) == 4
     assert _versions(storage) == [0, 1, 2, 3, 4]
 
 
-def test_only_one_process_removes(storage: DirectoryStorage) -> None:
-    """One that finds another at it tries again later; one that comes after it finds nothing to do."""
+def test_only_one_process_repairs_the_log(storage: DirectoryStorage) -> None:
     _path(storage, 3).write_bytes(b"")
     slow = DeltaLog(storage, FOLDER, "id", 3600)
     with storage.alone(f"{FOLDER}/_delta_log"), pytest.raises(RetryError, match="another process is repairing"):
@@ -83,10 +82,9 @@ def _never(*arguments: object, **options: object) -> None:
     raise AssertionError("deltalake is asked")
 
 
-def test_the_version_after_a_known_one_is_written_without_deltalake(
+def test_version_after_a_cached_one_is_written_without_deltalake(
     storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Once it has looked, as long as what it wrote is what was published; deltalake reads what it has written."""
     log = _log(storage, 4)
     assert log.commit(COLUMNS, CHANGES, 4, 0) == 4
     gone = Change(
@@ -112,17 +110,13 @@ def test_the_version_after_a_known_one_is_written_without_deltalake(
 
 
 @pytest.mark.parametrize(("is_new", "word"), [(True, b"true"), (False, b"false")])
-def test_who_streams_changes_sees_what_is_new_and_nothing_that_only_moved(
-    storage: DirectoryStorage, is_new: bool, word: bytes
-) -> None:
-    """Added and removed alike; here deltalake writes the version."""
+def test_data_change_flag_is_false_only_for_moved_rows(storage: DirectoryStorage, is_new: bool, word: bytes) -> None:
     change = Change(adds=(File("f5", 1, {"numRecords": 1}),), removes=(RemovedFile("f2", 1),), data_change=is_new)
     assert _log(storage, 4).commit(COLUMNS, {5: change}, 5, 0) == 5
     assert _path(storage, 5).read_bytes().count(b'"dataChange":' + word) == 2
 
 
-def test_a_version_that_somebody_else_has_written_is_not_taken_for_ones_own(storage: DirectoryStorage) -> None:
-    """The name exists: deltalake looks what is in it, and what is missing follows."""
+def test_direct_commit_falls_back_if_another_process_wrote_the_version(storage: DirectoryStorage) -> None:
     log, other = _log(storage, 4), _log(storage, 4)
     assert log.commit(COLUMNS, CHANGES, 4, 0) == other.commit(COLUMNS, CHANGES, 4, 0) == 4
     more = {number: Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),)) for number in (5, 6)}
@@ -135,8 +129,8 @@ def test_a_version_that_somebody_else_has_written_is_not_taken_for_ones_own(stor
     assert DeltaTable(storage.location(FOLDER)).transaction_version("edgewater/id") == 6
 
 
-def test_a_name_that_was_cleaned_away_is_not_the_next_version(storage: DirectoryStorage) -> None:
-    """One that slept while others went on and cleaned the log: its next version's name is free, and long past."""
+def test_direct_commit_does_not_reuse_a_cleaned_up_version(storage: DirectoryStorage) -> None:
+    """A paused process finds its next file name free after others have cleaned the log."""
     log, other = _log(storage, 4), _log(storage, 4)
     assert log.commit(COLUMNS, CHANGES, 4, 0) == other.commit(COLUMNS, CHANGES, 4, 0) == 4
     for number in (5, 6):
@@ -152,8 +146,7 @@ def test_a_name_that_was_cleaned_away_is_not_the_next_version(storage: Directory
     assert not _path(storage, 5).exists()
 
 
-def test_a_table_with_a_feature_of_delta_is_left_to_deltalake(storage: DirectoryStorage) -> None:
-    """Its versions might need more than files."""
+def test_table_with_a_delta_feature_is_always_committed_through_deltalake(storage: DirectoryStorage) -> None:
     DeltaTable(storage.location(FOLDER)).alter.set_table_properties({"delta.appendOnly": "true"})
     log = _log(storage, 4)
     assert log.commit(COLUMNS, CHANGES, 4, 0) == 5
@@ -162,14 +155,14 @@ def test_a_table_with_a_feature_of_delta_is_left_to_deltalake(storage: Directory
 
 
 def _aged(storage: DirectoryStorage, age_s: int) -> None:
-    """Everything in the log was written so long ago."""
+    """Backdate all files of the Delta log."""
     for path in Path(storage.location(f"{FOLDER}/_delta_log")).iterdir():
         then_ns = path.stat().st_mtime_ns - age_s * 1_000_000_000
         os.utime(path, ns=(then_ns, then_ns))
 
 
 def _go_on(log: DeltaLog, through: int) -> None:
-    """Commit one version after the other, each published, up to `through`."""
+    """Commit and publish one version after another, up to `through`."""
     for number in range(log._published + 1, through + 1):
         change = Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),))
         assert log.commit(COLUMNS, {number: change}, number, 0) == number
@@ -177,11 +170,9 @@ def _go_on(log: DeltaLog, through: int) -> None:
         log.checkpoint_if_due()
 
 
-def test_a_version_is_kept_from_when_another_followed_it(
+def test_version_is_retained_from_the_time_its_successor_was_written(
     storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever pinned the newest of a quiet table reads it after the next commit, also when that makes a checkpoint; an
-    hour and ten minutes later it goes, with all before it."""
     monkeypatch.setattr("lake.tables.delta.COMMITS_BETWEEN_CHECKPOINTS", 10)
     log = _log(storage, 4)
     _go_on(log, 19)
@@ -195,9 +186,9 @@ def test_a_version_is_kept_from_when_another_followed_it(
     assert len(files_at(storage, FOLDER, 30)) == 30
 
 
-def test_a_log_that_others_cleaned_is_not_mended(storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that slept since version 4 was published finds the next ones gone: that is no damage, and nothing is deleted.
-    Told what is published now, it goes on."""
+def test_cleaned_up_versions_are_not_mistaken_for_damage(
+    storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("lake.tables.delta.COMMITS_BETWEEN_CHECKPOINTS", 10)
     log = _log(storage, 4)
     _go_on(log, 19)
@@ -207,7 +198,7 @@ def test_a_log_that_others_cleaned_is_not_mended(storage: DirectoryStorage, monk
     assert present[0] == 10
     slept = DeltaLog(storage, FOLDER, "id", 3600)
     with monkeypatch.context() as without:
-        without.setattr(storage, "alone", _never)
+        without.setattr("lake.stores.storage.DirectoryStorage.alone", _never)
         with pytest.raises(RetryError, match="other processes advanced tables/t"):
             slept.start_from(4)
     assert _versions(storage) == present

@@ -1,4 +1,4 @@
-"""Parquet files and their statistics: what readers skip files by must never be wrong."""
+"""Tests of writing Parquet files. Readers skip files by their statistics, so those must never be wrong."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ def _written(tmp_path: Path, rows: pa.Table) -> tuple[File, Path]:
     return file, tmp_path / "tables" / "t" / file.path
 
 
-def test_rows_come_back_as_they_were(tmp_path: Path) -> None:
-    """Plain columns in the file, whatever encodings; its size is the record's."""
+def test_written_rows_round_trip_and_the_size_is_recorded(tmp_path: Path) -> None:
     rows = fitted(readings(1000), columns_of(READINGS, "readings"), "readings")
     file, path = _written(tmp_path, rows)
     assert pq.read_schema(path).equals(READINGS)
@@ -33,8 +32,7 @@ def test_rows_come_back_as_they_were(tmp_path: Path) -> None:
     assert path.stat().st_size == file.size
 
 
-def test_the_codec_and_encodings_are_those_measured(tmp_path: Path) -> None:
-    """zstd everywhere, delta encoding for times and integers, dictionaries for strings and repeating floats."""
+def test_file_uses_zstd_delta_and_dictionary_encodings(tmp_path: Path) -> None:
     rows = readings(1000, values=[round(i % 50 / 7, 2) for i in range(1000)])
     _, path = _written(tmp_path, rows)
     group = pq.ParquetFile(path).metadata.row_group(0)
@@ -46,8 +44,7 @@ def test_the_codec_and_encodings_are_those_measured(tmp_path: Path) -> None:
     assert "RLE_DICTIONARY" in encodings["value"]
 
 
-def test_statistics_bound_the_rows(tmp_path: Path) -> None:
-    """Rows, lowest, highest and nulls of each column, in the Delta protocol's names and forms."""
+def test_statistics_have_counts_and_bounds_in_delta_format(tmp_path: Path) -> None:
     file, _ = _written(tmp_path, readings(3, values=[2.5, None, -1.0]))
     assert file.stats["numRecords"] == 3
     assert file.stats["minValues"]["value"] == -1.0
@@ -61,7 +58,7 @@ def test_statistics_bound_the_rows(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("odd", [math.nan, math.inf, -math.inf])
-def test_a_float_outside_the_common_order_has_no_bounds(tmp_path: Path, odd: float) -> None:
+def test_non_finite_floats_have_no_bounds(tmp_path: Path, odd: float) -> None:
     """Readers disagree on where NaN sorts, and JSON has no infinities."""
     file, _ = _written(tmp_path, readings(3, values=[1.0, odd, 2.0]))
     assert "value" not in file.stats["minValues"]
@@ -91,23 +88,20 @@ def test_file_with_a_time_outside_the_calendar_has_no_bounds(tmp_path: Path, ext
         (253_402_300_799_999_999, "9999-12-31T23:59:59.999999Z"),
     ],
 )
-def test_times_at_the_edges_have_four_digits_of_year(tmp_path: Path, moment_us: int, text: str) -> None:
-    """Years 1 to 9999, and before 1970."""
+def test_time_bounds_always_have_four_digit_years(tmp_path: Path, moment_us: int, text: str) -> None:
     times = pa.array([moment_us], pa.int64()).cast(pa.timestamp("us", "UTC"))
     file, _ = _written(tmp_path, pa.table({"ts": times}))
     assert file.stats["minValues"]["ts"] == text
 
 
-def test_several_row_groups_have_common_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The bounds of a file are those of all its row groups."""
+def test_file_bounds_cover_all_row_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.tables.parquet_writer.ROW_GROUP_ROWS", 10)
     file, path = _written(tmp_path, readings(35))
     assert pq.ParquetFile(path).metadata.num_row_groups == 4
     assert (file.stats["minValues"]["value"], file.stats["maxValues"]["value"]) == (0.0, 34.0)
 
 
-def test_partial_rows_are_in_smaller_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One device's are mostly asked for."""
+def test_partial_rows_get_smaller_row_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.tables.parquet_writer.PARTIAL_GROUP_ROWS", 10)
     partials = partials_from(readings(40, step_us=60_000_000))
     for rows, groups in ((readings(40), 1), (partials, 4)):
@@ -115,8 +109,10 @@ def test_partial_rows_are_in_smaller_groups(tmp_path: Path, monkeypatch: pytest.
         assert pq.ParquetFile(path).metadata.num_row_groups == groups
 
 
-def test_bounds_that_one_row_group_lacks_are_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Parquet keeps none for a group with a text over 4096 bytes, in which anything may be; nulls alone are no such."""
+def test_bounds_are_omitted_if_a_row_group_with_values_lacks_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Parquet has no bounds for a row group with a string over 4096 bytes."""
     monkeypatch.setattr("lake.tables.parquet_writer.ROW_GROUP_ROWS", 2)
     rows = pa.table({"long": ["m", "m", "a", "z" * 5000], "gaps": ["m", "m", None, None]})
     file, path = _written(tmp_path, rows)

@@ -1,4 +1,4 @@
-"""Which rows a table takes: exact types, known columns, and clear refusals before anything is written."""
+"""Tests of conforming rows to a table's schema."""
 
 from __future__ import annotations
 
@@ -22,23 +22,20 @@ from tests.kit.lake_rows import readings
 COLUMNS = (Column("a", "long"), Column("s", "string"), Column("d", "double"), Column("i", "integer"))
 
 
-def test_dictionaries_count_as_their_values_and_stay_dictionaries() -> None:
-    """A dictionary column fits a string column, and is not decoded for that."""
+def test_dictionary_column_conforms_without_being_decoded() -> None:
     fit = fitted(readings(3), columns_of(READINGS, "readings"), "readings")
     assert fit.column_names == READINGS.names
     assert pa.types.is_dictionary(fit.schema.field("device").type)
 
 
-def test_absent_columns_are_null_and_order_does_not_matter() -> None:
-    """Columns are matched by name."""
+def test_columns_are_matched_by_name_and_absent_ones_are_null() -> None:
     fit = fitted(pa.table({"s": ["x"]}), COLUMNS, "t")
     assert fit.to_pylist() == [{"a": None, "s": "x", "d": None, "i": None}]
     fit = fitted(pa.table({"s": pa.array(["x"], pa.large_string()), "a": [1]}), COLUMNS, "t")
     assert fit.schema == pa.schema([("a", pa.int64()), ("s", pa.string()), ("d", pa.float64()), ("i", pa.int32())])
 
 
-def test_a_name_that_is_there_twice_is_refused() -> None:
-    """Neither of the two is taken for the other, nor left out."""
+def test_duplicate_column_name_is_rejected() -> None:
     rows = pa.Table.from_arrays([pa.array([1]), pa.array([2])], names=["a", "a"])
     with pytest.raises(RejectError, match="column 'a' is there twice in the rows for table t; rename one"):
         fitted(rows, COLUMNS, "t")
@@ -55,8 +52,7 @@ def test_a_name_that_is_there_twice_is_refused() -> None:
         ("d", pa.array([-(1 << 31), 5], pa.int32())),
     ],
 )
-def test_narrower_numbers_are_widened(name: str, values: pa.Array) -> None:
-    """Each value is what it was."""
+def test_narrower_numbers_are_widened_without_changing_values(name: str, values: pa.Array) -> None:
     column = fitted(pa.table({name: values}), COLUMNS, "t")[name]
     assert column.type == arrow_schema(COLUMNS).field(name).type
     assert list(
@@ -67,8 +63,7 @@ def test_narrower_numbers_are_widened(name: str, values: pa.Array) -> None:
     ) == list(map(repr, values.to_pylist()))
 
 
-def test_wider_rows_widen_the_columns_that_may_be() -> None:
-    """Not those that Edgewater defines, and not those by which partial rows fold."""
+def test_wider_rows_widen_all_but_builtin_and_merged_columns() -> None:
     rows = pa.schema([("i", pa.int64()), ("a", pa.float64()), ("d", pa.int8()), ("s", pa.int8())])
     assert wider_types(COLUMNS, rows, "t") == {"i": "long", "a": "double"}
     assert columns_with(COLUMNS, rows, "t")[0] == Column("a", "double")
@@ -95,8 +90,7 @@ def test_wider_rows_widen_the_columns_that_may_be() -> None:
         ({"a": pa.array([1], pa.timestamp("ns"))}, "which a lake does not store"),
     ],
 )
-def test_rows_that_do_not_fit_are_refused_by_column(rows: dict[str, pa.Array], message: str) -> None:
-    """No value is changed to make it fit, as Delta's own writers do."""
+def test_nonconforming_rows_are_rejected_with_the_column_name(rows: dict[str, pa.Array], message: str) -> None:
     with pytest.raises(RejectError, match=message):
         fitted(pa.table(rows), COLUMNS, "t")
 
@@ -112,13 +106,11 @@ def test_rows_that_do_not_fit_are_refused_by_column(rows: dict[str, pa.Array], m
         pa.schema([("n", pa.null())]),
     ],
 )
-def test_tables_that_are_refused(schema: pa.Schema) -> None:
-    """No columns, too many, names that some reader confuses, types without a place."""
+def test_invalid_schema_is_rejected(schema: pa.Schema) -> None:
     with pytest.raises(RejectError):
         columns_of(schema, "t")
 
 
 @pytest.mark.parametrize("name", sorted(KNOWN_TABLES))
-def test_known_tables_go_through_records_and_back(name: str) -> None:
-    """Columns in the log hold all of a known table's schema, its folds included."""
+def test_builtin_schemas_round_trip_through_log_columns(name: str) -> None:
     assert arrow_schema(columns_of(KNOWN_TABLES[name], name)).equals(KNOWN_TABLES[name], check_metadata=True)

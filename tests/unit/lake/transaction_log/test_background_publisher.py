@@ -1,4 +1,4 @@
-"""Whoever holds the leader lease applies what others decide, and gives it back when nobody decides anything."""
+"""Tests of the thread that publishes other processes' commits and releases an idle lease."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.kit.wait import DEADLINE_S, until
 
 @pytest.fixture
 def watched(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Handles watch, as in the product."""
+    """Enable the background publisher, as in production."""
     monkeypatch.setattr(commits, "NEAR", NEAR)
 
 
@@ -28,8 +28,7 @@ def _rows(number: int) -> dict[str, pa.Table]:
 
 
 @pytest.mark.usefixtures("watched")
-def test_the_holder_applies_what_another_process_has_decided(tmp_path: Path) -> None:
-    """A user's transaction does not wait for the lease to run out."""
+def test_leader_publishes_commits_of_another_process(tmp_path: Path) -> None:
     with lake.open(tmp_path, create=True) as holder, lake.open(tmp_path) as other:
         holder.commit(_rows(1))
         number = other._commits.commit(other._commits.prepare(_rows(2)))
@@ -42,8 +41,7 @@ def test_the_holder_applies_what_another_process_has_decided(tmp_path: Path) -> 
 
 
 @pytest.mark.usefixtures("watched")
-def test_an_idle_holder_gives_the_lease_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its thread ends, another one takes the lease at once, and the handle can be used again."""
+def test_idle_leader_releases_the_lease_and_stays_usable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(background_publisher, "IDLE_S", 0.05)
     with lake.open(tmp_path, create=True) as here, lake.open(tmp_path) as other:
         here.commit(_rows(1))
@@ -56,8 +54,7 @@ def test_an_idle_holder_gives_the_lease_back(tmp_path: Path, monkeypatch: pytest
 
 
 @pytest.mark.usefixtures("watched")
-def test_closing_gives_the_lease_back_at_once(tmp_path: Path) -> None:
-    """And ends the thread."""
+def test_close_releases_the_lease_and_stops_the_thread(tmp_path: Path) -> None:
     here = lake.open(tmp_path, create=True)
     here.commit(_rows(1))
     here.close()
@@ -66,7 +63,7 @@ def test_closing_gives_the_lease_back_at_once(tmp_path: Path) -> None:
 
 
 class _Applier:
-    """What `Watching` asks for; `apply` does what the test says."""
+    """A fake coordinator whose `apply()` the test controls."""
 
     def __init__(self) -> None:
         self.held = True
@@ -89,8 +86,7 @@ class _Applier:
         return False
 
 
-def test_what_cannot_be_done_now_is_tried_again(caplog: pytest.LogCaptureFixture) -> None:
-    """RetryError is told once and does not end the watch; a lost lease does."""
+def test_retry_error_is_logged_once_and_polling_continues(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     applier = _Applier()
     applier.error = RetryError("not now")
@@ -102,8 +98,7 @@ def test_what_cannot_be_done_now_is_tried_again(caplog: pytest.LogCaptureFixture
     assert caplog.text.count("not applied yet: not now") == 1
 
 
-def test_what_nobody_can_do_is_told_once(caplog: pytest.LogCaptureFixture) -> None:
-    """A damaged log: the thread ends, and says why; it may be started again."""
+def test_permanent_error_is_logged_and_stops_the_thread(caplog: pytest.LogCaptureFixture) -> None:
     applier = _Applier()
     applier.error = StopError("transaction 7 is damaged")
     watch = Watching(applier, SystemClock(), NEAR)

@@ -1,4 +1,4 @@
-"""Which staged files may be deleted: given up ones, expired ones that nothing names, and no other."""
+"""Tests of which staged files can be deleted."""
 
 from __future__ import annotations
 
@@ -28,15 +28,13 @@ def _file(name: str, base: int = 0) -> str:
     return _data(name, base).rpartition("/")[2]
 
 
-def test_what_may_yet_be_decided_stays() -> None:
-    """An id that the log says nothing about may be decided by the next record."""
+def test_file_of_an_open_staging_id_is_kept() -> None:
     handmade = HandmadeLog()
     assert may_be_decided(handmade.state, staging("a"))
     assert _fate(handmade, _data("a")) is Fate.OPEN
 
 
-def test_what_is_given_up_may_go() -> None:
-    """After the abort, and only the files of that id."""
+def test_only_files_of_the_aborted_id_are_deletable() -> None:
     handmade = HandmadeLog()
     assert handmade.abort("a") is None
     assert not may_be_decided(handmade.state, staging("a"))
@@ -46,8 +44,7 @@ def test_what_is_given_up_may_go() -> None:
     assert Fates(handmade.state).is_orphan(_data("a"))
 
 
-def test_what_is_decided_stays() -> None:
-    """Though its abort came later: it is void."""
+def test_committed_file_is_kept_despite_a_late_abort() -> None:
     handmade = HandmadeLog()
     handmade.give(decision("a", adds=(_file("a"),)))
     assert handmade.abort("a") == "decided"
@@ -56,8 +53,7 @@ def test_what_is_decided_stays() -> None:
     assert not Fates(handmade.state).may_go(_data("a"))
 
 
-def test_what_was_decided_and_is_needed_no_more_may_go() -> None:
-    """When no snapshot has it and nobody removes it any more; it is no orphan."""
+def test_removed_file_becomes_deletable_but_is_not_an_orphan() -> None:
     handmade = HandmadeLog(Parameters(snapshots_kept_s=10))
     handmade.give(lease(0))
     handmade.give(decision("a", adds=(_file("a"),)))
@@ -73,8 +69,7 @@ def test_what_was_decided_and_is_needed_no_more_may_go() -> None:
     assert not Fates(handmade.state).is_orphan(_data("a"))
 
 
-def test_an_expired_id_needs_no_abort() -> None:
-    """Its files go when no decision has them: neither live, nor removed not long ago, nor a chain's state."""
+def test_unreferenced_file_of_an_expired_id_is_deletable_without_an_abort() -> None:
     handmade = HandmadeLog(Parameters(staging_expires_after=3, snapshots_kept_s=10))
     state = paths.state_path(staging("a"), 0)
     outbox = paths.state_path(staging("a"), 1)
@@ -105,8 +100,7 @@ def test_an_expired_id_needs_no_abort() -> None:
 
 
 @pytest.mark.parametrize("path", ["tables/t/x.parquet", "lake.json", _data("a") + "x", f"tables/{_file('a')}"])
-def test_what_has_no_staging_id_is_not_ours(path: str) -> None:
-    """Other people's files are left alone."""
+def test_file_without_a_staging_id_is_foreign(path: str) -> None:
     handmade = HandmadeLog()
     handmade.abort("a")
     assert paths.staging_of(path) is None
@@ -120,8 +114,7 @@ def _coordinator(root: Path, storage: FaultyStorage | None = None) -> Coordinato
     return Coordinator(open_log(root, storage), no_table, ManualClock(AT_US), "h")  # type: ignore[arg-type]  # never called
 
 
-def test_giving_up_is_recorded_before_it_is_answered(tmp_path: Path) -> None:
-    """The abort is in the log; what is decided is not given up; a second time and a lost answer change nothing."""
+def test_abort_is_recorded_idempotently_and_never_for_a_committed_id(tmp_path: Path) -> None:
     storage = FaultyStorage(tmp_path)
     one, two = _coordinator(tmp_path, storage), _coordinator(tmp_path)
     assert one.commit(decision("a", adds=("a",))) == 1

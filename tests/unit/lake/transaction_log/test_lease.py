@@ -1,4 +1,4 @@
-"""Who may apply: when a lease is free, and how a round of applying that takes long keeps it."""
+"""Tests of when the leader lease is free, and of renewing it during a long round of applying."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ import lake
 from edgewater.errors import RetryError
 from edgewater.system.clock import ManualClock
 from lake.tables.delta import DeltaLog
-from lake.transaction_log import lease
 from lake.transaction_log.lease import LEASE_DURATION_MS, RENEWALS_MAX, LeaseWatch, Renewal
 from lake.transaction_log.log_state import LeaseState
 from lake.transaction_log.records import Lease, Publication
@@ -25,8 +24,7 @@ def _held(sign_number: int = 7, sign_us: int = 0, duration_ms: int = LEASE_DURAT
     return LeaseState(7, Lease(0, "other", duration_ms, "", ""), sign_number, sign_us)
 
 
-def test_a_lease_hands_over_within_ten_seconds() -> None:
-    """It is free when its holder showed no sign of life for its duration, seen by the own clock; each sign counts."""
+def test_lease_is_free_after_its_duration_without_activity() -> None:
     assert LEASE_DURATION_MS <= 5000
     clock = ManualClock()
     watch = LeaseWatch(clock)
@@ -42,13 +40,12 @@ def test_a_lease_hands_over_within_ten_seconds() -> None:
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Renewals every few milliseconds."""
-    monkeypatch.setattr(lease, "_RENEWED_EVERY_S", 0.002)
+    """Renew leases every few milliseconds."""
+    monkeypatch.setattr("lake.transaction_log.lease._RENEWED_EVERY_S", 0.002)
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_renewal_goes_on_until_its_block_ends_or_the_lease_is_lost() -> None:
-    """Not for ever: a round that hangs loses the lease too. A storage that does not answer is asked again."""
+def test_renewal_stops_at_exit_on_a_lost_lease_or_at_its_limit() -> None:
     calls = 0
     reached = threading.Event()
 
@@ -85,8 +82,9 @@ def test_a_renewal_goes_on_until_its_block_ends_or_the_lease_is_lost() -> None:
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_round_that_takes_long_keeps_the_lease(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its renewals are records of the log, and it publishes under the last of them."""
+def test_long_round_renews_the_lease_and_publishes_under_the_last_renewal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     here = lake.open(tmp_path, create=True)
     here.commit({"a": pa.table({"n": [1]})})
     real = DeltaLog.commit
@@ -109,12 +107,13 @@ def test_a_round_that_takes_long_keeps_the_lease(tmp_path: Path, monkeypatch: py
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_round_that_lost_the_lease_does_not_publish(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Somebody took it in between: the renewals end, the publication is left to the new holder."""
+def test_round_that_lost_the_lease_does_not_publish(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     here, other = lake.open(tmp_path, create=True), lake.open(tmp_path)
     here.commit({"a": pa.table({"n": [1]})})
     real = DeltaLog.commit
-    monkeypatch.setattr(LeaseWatch, "free", lambda self, state: self is other._commits._coordinator._watch)
+    monkeypatch.setattr(
+        "lake.transaction_log.lease.LeaseWatch.free", lambda self, state: self is other._commits._coordinator._watch
+    )
 
     def overtaken(self: DeltaLog, *arguments: Any) -> int:
         monkeypatch.setattr(DeltaLog, "commit", real)

@@ -1,4 +1,4 @@
-"""The transaction log in storage: races for a number, lost answers, checkpoints, and writers that wake up late."""
+"""Tests of the transaction log in storage: races, lost responses, checkpoints, paused writers and leases."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ from tests.kit.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, leas
 from tests.kit.wait import DEADLINE_S
 
 
-def test_a_clock_that_is_far_ahead_adds_nothing(tmp_path: Path) -> None:
-    """The log's time would never come back. The storage is asked only when nothing came for a while."""
+def test_writer_with_a_clock_far_ahead_appends_nothing(tmp_path: Path) -> None:
+    """The log's clock could never move back."""
     asked: list[float] = []
 
     class Served(DirectoryStorage):
@@ -59,8 +59,7 @@ def test_a_clock_that_is_far_ahead_adds_nothing(tmp_path: Path) -> None:
     assert _decide(log, "c") == 3
 
 
-def test_a_directory_is_asked_for_its_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By a file that is new there, of which nothing stays: a local disk has this machine's clock."""
+def test_directory_clock_is_measured_without_leaving_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     storage, now_s = DirectoryStorage(tmp_path), time.time
     storage.make_folders()
     for ahead_s in (0, 3600):
@@ -70,7 +69,7 @@ def test_a_directory_is_asked_for_its_time(tmp_path: Path, monkeypatch: pytest.M
 
 
 def _decide(log: TransactionLog, name: str, origin: int | None = None) -> int | None:
-    """The number of a decision of id `name`, None when it is void or was decided already."""
+    """Commit the staging id `name`. Return its number, or None if it is rejected or was committed before."""
     wanted = decision(name, origin=origin, adds=(name,), base=log.refresh().number)
 
     def body(log_state: LogState) -> Body | None:
@@ -80,16 +79,14 @@ def _decide(log: TransactionLog, name: str, origin: int | None = None) -> int | 
     return added[0] if added and added[1] is None else None
 
 
-def test_a_record_is_read_by_everybody(tmp_path: Path) -> None:
-    """What one log adds, another finds."""
+def test_appended_record_is_seen_by_other_handles(tmp_path: Path) -> None:
     one, two = open_log(tmp_path), open_log(tmp_path)
     assert _decide(one, "a", 0) == 1
     assert _decide(two, "b", 1) == 2
     assert vars(one.refresh()) == vars(two.refresh())
 
 
-def test_the_loser_of_a_number_goes_on_with_the_next(tmp_path: Path) -> None:
-    """Another writer takes the number between our reading and our creating: we evaluate again, behind it."""
+def test_writer_that_loses_a_number_retries_with_the_next(tmp_path: Path) -> None:
     storage = FaultyStorage(tmp_path)
     one, two = open_log(tmp_path, storage), open_log(tmp_path)
 
@@ -108,8 +105,7 @@ def test_the_loser_of_a_number_goes_on_with_the_next(tmp_path: Path) -> None:
     assert seen == [0, 1]
 
 
-def test_the_loser_of_a_number_learns_that_it_is_fenced(tmp_path: Path) -> None:
-    """Two workers move the same chain from the same origin: the second's decision is not even written."""
+def test_writer_that_loses_a_race_for_a_position_is_fenced(tmp_path: Path) -> None:
     storage = FaultyStorage(tmp_path)
     one, two = open_log(tmp_path, storage), open_log(tmp_path)
 
@@ -130,8 +126,7 @@ def _contend(root: Path, name: str, count: int, gate: multiprocessing.synchroniz
         assert _decide(log, f"{name}{index}") is not None
 
 
-def test_processes_that_contend_get_a_number_each(tmp_path: Path) -> None:
-    """Four processes add 25 records each: numbers 1 to 100 without a gap, each id once."""
+def test_competing_processes_get_distinct_numbers_without_gaps(tmp_path: Path) -> None:
     open_log(tmp_path)
     context = multiprocessing.get_context("fork")
     gate = context.Barrier(4)
@@ -146,8 +141,7 @@ def test_processes_that_contend_get_a_number_each(tmp_path: Path) -> None:
     assert len(log_state.decided) == 100
 
 
-def test_a_lost_answer_is_recognised_by_the_random_id(tmp_path: Path) -> None:
-    """The record is there, though its writer heard "exists": it does not write another."""
+def test_own_record_is_recognised_by_its_id_after_a_lost_response(tmp_path: Path) -> None:
     storage = FaultyStorage(tmp_path)
     log = open_log(tmp_path, storage)
     original = storage.create
@@ -161,8 +155,7 @@ def test_a_lost_answer_is_recognised_by_the_random_id(tmp_path: Path) -> None:
     assert log.refresh().number == 1
 
 
-def test_a_lost_answer_that_raised_is_found_by_reading(tmp_path: Path) -> None:
-    """After an error whose record is there all the same, deciding again finds it decided."""
+def test_record_written_despite_an_error_is_found_on_retry(tmp_path: Path) -> None:
     storage = FaultyStorage(tmp_path)
     log = open_log(tmp_path, storage)
     wanted = decision("a", adds=("a",))
@@ -174,7 +167,7 @@ def test_a_lost_answer_that_raised_is_found_by_reading(tmp_path: Path) -> None:
 
 
 def _fill(log: TransactionLog, through: int) -> None:
-    """Add and publish decisions until the log's number is at least `through`."""
+    """Commit and publish until the log's number is at least `through`."""
     log.refresh()
     if log.state.lease is None:
         log.add(lambda log_state: lease(0), "test")
@@ -185,8 +178,7 @@ def _fill(log: TransactionLog, through: int) -> None:
         log.add(lambda log_state: Publication(1, log_state.number, {"t": log_state.number}), "test")
 
 
-def test_checkpoints_bound_what_is_read_and_kept(tmp_path: Path) -> None:
-    """After 1,000 records there are two checkpoints and the records behind the older one; the state is the same."""
+def test_checkpoints_bound_the_number_of_stored_records(tmp_path: Path) -> None:
     log = open_log(tmp_path)
     _fill(log, 10)
     for target in range(20, 1000, 10):
@@ -200,8 +192,7 @@ def test_checkpoints_bound_what_is_read_and_kept(tmp_path: Path) -> None:
     assert vars(open_log(tmp_path).refresh()) == vars(log.state)
 
 
-def test_a_reader_that_a_cleaner_overtook_starts_from_the_checkpoint(tmp_path: Path) -> None:
-    """A missing number is the end of the log only when no checkpoint lies beyond it."""
+def test_reader_overtaken_by_cleanup_reloads_from_the_checkpoint(tmp_path: Path) -> None:
     writer, reader = open_log(tmp_path), open_log(tmp_path)
     _fill(writer, 5)
     reader.refresh()
@@ -212,8 +203,7 @@ def test_a_reader_that_a_cleaner_overtook_starts_from_the_checkpoint(tmp_path: P
     assert vars(reader.refresh()) == vars(writer.state)
 
 
-def test_a_new_checkpoint_is_not_read_by_who_has_the_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only what is behind the cleaned range needs one; else each process would read the whole state with each."""
+def test_up_to_date_reader_does_not_load_a_new_checkpoint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     writer, reader = open_log(tmp_path), open_log(tmp_path)
     _fill(writer, 150)
     assert writer.checkpoint_if_due()
@@ -229,8 +219,7 @@ def test_a_new_checkpoint_is_not_read_by_who_has_the_records(tmp_path: Path, mon
     assert loaded == []
 
 
-def test_a_record_written_into_the_cleaned_range_is_not_in_the_log(tmp_path: Path) -> None:
-    """A writer sleeps before it creates its number, which is cleaned meanwhile: its record does not count there."""
+def test_record_written_into_the_cleaned_range_is_appended_again(tmp_path: Path) -> None:
     storage = FaultyStorage(tmp_path)
     sleeper, writer = open_log(tmp_path, storage), open_log(tmp_path)
     _fill(writer, 5)
@@ -250,8 +239,7 @@ def test_a_record_written_into_the_cleaned_range_is_not_in_the_log(tmp_path: Pat
     assert stray < 10
 
 
-def test_a_reader_does_not_take_a_stray_record_for_the_log(tmp_path: Path) -> None:
-    """A slow reader comes to the number where a stray record lies, right before records that are still there."""
+def test_slow_reader_ignores_a_stray_record_in_the_cleaned_range(tmp_path: Path) -> None:
     storage = FaultyStorage(tmp_path)
     writer = open_log(tmp_path, storage)
     _fill(writer, 120)
@@ -273,8 +261,7 @@ def test_a_reader_does_not_take_a_stray_record_for_the_log(tmp_path: Path) -> No
     assert staging("stray", first - 1) not in slow.state.decided
 
 
-def test_a_lost_answer_after_cleaning_is_not_decided_twice(tmp_path: Path) -> None:
-    """The answer is lost, the record is checkpointed and cleaned; deciding again finds the id among the decided."""
+def test_retry_after_a_lost_response_and_cleanup_does_not_commit_twice(tmp_path: Path) -> None:
     storage = FaultyStorage(tmp_path)
     unlucky, writer = open_log(tmp_path, storage), open_log(tmp_path)
     _fill(writer, 5)
@@ -289,8 +276,7 @@ def test_a_lost_answer_after_cleaning_is_not_decided_twice(tmp_path: Path) -> No
     assert unlucky.state.decided[wanted.staging] == 6
 
 
-def test_a_damaged_record_stops_the_reader(tmp_path: Path) -> None:
-    """Nothing after a record that cannot be read is guessed."""
+def test_damaged_record_stops_the_reader(tmp_path: Path) -> None:
     log = open_log(tmp_path)
     _fill(log, 3)
     (tmp_path / paths.transaction_path(2)).write_bytes(b"{}")
@@ -298,8 +284,7 @@ def test_a_damaged_record_stops_the_reader(tmp_path: Path) -> None:
         open_log(tmp_path).refresh()
 
 
-def test_records_come_with_their_verdicts(tmp_path: Path) -> None:
-    """What a person sees of the log says which records are void."""
+def test_records_lists_the_reason_for_each_rejected_record(tmp_path: Path) -> None:
     log = open_log(tmp_path)
     _decide(log, "a", 0)
     log.add(lambda log_state: Decision(staging("b"), {}, decision("b", origin=0).links), "test")
@@ -312,8 +297,7 @@ def _watched(duration_ms: int = 10_000, place: str = "", process: str = "") -> H
     return handmade
 
 
-def test_a_lease_runs_out_by_the_watchers_own_clock() -> None:
-    """Free only after its duration without a sign of life; each sign begins it anew."""
+def test_lease_expires_by_the_observers_monotonic_clock() -> None:
     clock = ManualClock(AT_US)
     watch, handmade = LeaseWatch(clock), _watched()
     assert LeaseWatch(clock).free(None)
@@ -329,8 +313,7 @@ def test_a_lease_runs_out_by_the_watchers_own_clock() -> None:
     assert watch.free(handmade.state.lease)
 
 
-def test_a_lease_of_long_ago_is_free_at_first_sight() -> None:
-    """Who opens a lake that was left alone need not wait; later only the own clock counts, whatever the wall says."""
+def test_long_expired_lease_is_free_on_the_first_check_only() -> None:
     clock = ManualClock(AT_US + 20_000_000)
     assert LeaseWatch(clock).free(_watched().state.lease)
     clock = ManualClock(AT_US)
@@ -340,13 +323,11 @@ def test_a_lease_of_long_ago_is_free_at_first_sight() -> None:
     assert not watch.free(handmade.state.lease)
 
 
-def test_a_lease_given_back_is_free() -> None:
-    """A duration of 0 is no lease."""
+def test_released_lease_is_free() -> None:
     assert LeaseWatch(ManualClock(AT_US)).free(_watched(duration_ms=0).state.lease)
 
 
-def test_whether_a_holder_lives_is_looked_at_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who waits for the applier asks every few milliseconds; a new lease is looked at at once."""
+def test_holder_liveness_check_is_rate_limited_per_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     looks: list[str] = []
     monkeypatch.setattr(
         "lake.transaction_log.lease.process_is_gone", lambda place, process: bool(looks.append(process))
@@ -363,8 +344,7 @@ def test_whether_a_holder_lives_is_looked_at_now_and_then(monkeypatch: pytest.Mo
     assert looks == ["1 1", "1 1", "2 2"]
 
 
-def test_a_holder_that_was_killed_here_is_seen_to_be_gone() -> None:
-    """At the same place a dead process loses its lease at once; one elsewhere, or alive, does not."""
+def test_killed_holder_is_detected_only_in_the_same_namespace() -> None:
     assert not process_is_gone(own_place(), own_process())
     assert not process_is_gone("elsewhere", "1 1")
     child = os.fork()
@@ -379,8 +359,7 @@ def test_a_holder_that_was_killed_here_is_seen_to_be_gone() -> None:
     assert LeaseWatch(ManualClock(AT_US)).free(_watched(place=own_place(), process=process).state.lease)
 
 
-def test_a_record_written_over_the_number_of_a_checkpoint_is_not_in_the_log(tmp_path: Path) -> None:
-    """The sleeper's number is exactly that up to which the log is cleaned."""
+def test_record_written_at_the_last_cleaned_number_is_appended_again(tmp_path: Path) -> None:
     storage = FaultyStorage(tmp_path)
     sleeper, writer = open_log(tmp_path, storage), open_log(tmp_path)
     _fill(writer, 150)

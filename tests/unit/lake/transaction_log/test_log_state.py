@@ -1,4 +1,4 @@
-"""The fold over the transaction log: what counts, and each reason for which a record is void."""
+"""Tests of the transaction log's state machine, with each reason for rejecting a record."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from lake.transaction_log.records import Change, Column, Decision, Publication
 from tests.kit.lake_log import COLUMNS, HandmadeLog, decision, lease, staging
 
 
-def test_a_decision_moves_its_chain_and_adds_its_files() -> None:
-    """After a decision the chain's head is its number, its files live, and it waits to be published."""
+def test_commit_advances_the_position_and_adds_files() -> None:
     handmade = HandmadeLog()
     assert handmade.give(decision("a", origin=0, adds=("x",))) is None
     log_state = handmade.state
@@ -20,8 +19,7 @@ def test_a_decision_moves_its_chain_and_adds_its_files() -> None:
     assert list(log_state.pending) == [1]
 
 
-def test_a_link_from_an_older_transaction_does_not_count() -> None:
-    """A worker that lost its partition names a transaction that is the chain's last no more."""
+def test_position_update_from_an_outdated_transaction_is_rejected() -> None:
     handmade = HandmadeLog()
     assert handmade.give(decision("a", origin=0, adds=("x",))) is None
     assert handmade.give(decision("b", origin=1, adds=("y",))) is None
@@ -31,42 +29,36 @@ def test_a_link_from_an_older_transaction_does_not_count() -> None:
     assert "z" not in handmade.state.tables["t"].files
 
 
-def test_a_link_to_a_transaction_that_never_was_does_not_count() -> None:
-    """A chain without transactions begins at 0 only."""
+def test_first_position_update_must_start_from_zero() -> None:
     assert HandmadeLog().give(decision("a", origin=5)) == "chain"
 
 
-def test_two_links_of_one_chain_do_not_count() -> None:
-    """One decision moves a chain one step."""
+def test_two_updates_of_one_position_in_a_commit_are_rejected() -> None:
     link = decision("a", origin=0).links[0]
     assert HandmadeLog().give(Decision(staging("a"), {}, (link, link))) == "chain"
 
 
-def test_chains_of_other_partitions_do_not_disturb() -> None:
-    """Each (job, partition) is a chain of its own."""
+def test_positions_of_different_partitions_are_independent() -> None:
     handmade = HandmadeLog()
     assert handmade.give(decision("a", origin=0, adds=("x",))) is None
     assert handmade.give(decision("b", origin=0, partition=1, adds=("y",))) is None
 
 
-def test_a_second_decision_of_a_staging_id_does_not_count() -> None:
-    """A writer that lost an answer and decides again changes nothing."""
+def test_second_commit_of_a_staging_id_is_rejected() -> None:
     handmade = HandmadeLog()
     assert handmade.give(decision("a", adds=("x",))) is None
     assert handmade.give(decision("a", adds=("x",))) == "decided"
     assert len(handmade.state.pending) == 1
 
 
-def test_a_decision_of_an_aborted_id_does_not_count() -> None:
-    """After a cleaner has given an id up, its files may be gone."""
+def test_commit_of_an_aborted_id_is_rejected() -> None:
     handmade = HandmadeLog()
     assert handmade.abort("a") is None
     assert handmade.give(decision("a", adds=("x",))) == "aborted"
     assert handmade.state.tables == {}
 
 
-def test_an_abort_of_a_decided_id_does_not_count() -> None:
-    """What is decided stays decided, though a cleaner is late."""
+def test_abort_of_a_committed_id_is_rejected() -> None:
     handmade = HandmadeLog()
     assert handmade.give(decision("a", origin=0, adds=("x",))) is None
     assert handmade.give(decision("b", origin=1, adds=("y",))) is None
@@ -75,15 +67,13 @@ def test_an_abort_of_a_decided_id_does_not_count() -> None:
     assert handmade.state.aborted == {}
 
 
-def test_a_second_abort_does_not_count() -> None:
-    """Two cleaners may meet."""
+def test_second_abort_is_rejected() -> None:
     handmade = HandmadeLog()
     assert handmade.abort("a") is None
     assert handmade.abort("a") == "aborted"
 
 
-def test_a_staging_id_expires() -> None:
-    """An id whose base lies too far back is void for ever, so that nobody has to remember it."""
+def test_expired_staging_id_is_rejected_and_forgotten() -> None:
     handmade = HandmadeLog(Parameters(staging_expires_after=3))
     assert handmade.give(decision("a", adds=("x",))) is None
     assert handmade.abort("b") is None
@@ -96,13 +86,11 @@ def test_a_staging_id_expires() -> None:
 
 
 @pytest.mark.parametrize("identifier", ["", "x", staging("a", 1), staging("a", 99), staging("a") + "0"])
-def test_a_staging_id_that_cannot_be_does_not_count(identifier: str) -> None:
-    """An id of another shape, or of a base that is not before the record."""
+def test_malformed_or_future_staging_id_is_rejected(identifier: str) -> None:
     assert HandmadeLog().give(Decision(identifier, {})) == "expired"
 
 
-def test_a_publication_under_an_older_lease_does_not_count() -> None:
-    """An applier that was replaced while it worked does not publish."""
+def test_publication_under_a_replaced_lease_is_rejected() -> None:
     handmade = HandmadeLog()
     assert handmade.give(lease(0, "one")) is None
     assert handmade.give(decision("a", adds=("x",))) is None
@@ -114,8 +102,7 @@ def test_a_publication_under_an_older_lease_does_not_count() -> None:
     assert handmade.state.pending == {}
 
 
-def test_a_publication_without_a_lease_or_under_one_given_back_does_not_count() -> None:
-    """Only a holder publishes."""
+def test_publication_without_an_active_lease_is_rejected() -> None:
     handmade = HandmadeLog()
     assert handmade.give(decision("a", adds=("x",))) is None
     assert handmade.publish(1) == "lease"
@@ -124,8 +111,7 @@ def test_a_publication_without_a_lease_or_under_one_given_back_does_not_count() 
     assert handmade.publish(1) == "lease"
 
 
-def test_a_publication_covers_something_new_that_is_decided() -> None:
-    """Neither the past again nor the future."""
+def test_publication_must_cover_a_pending_commit() -> None:
     handmade = HandmadeLog()
     assert handmade.give(lease(0)) is None
     assert handmade.give(decision("a", adds=("x",))) is None
@@ -134,8 +120,7 @@ def test_a_publication_covers_something_new_that_is_decided() -> None:
     assert handmade.publish(2) == "order"
 
 
-def test_a_lease_replaces_the_present_one_only() -> None:
-    """Of two processes that take a free lease at once, the second finds it taken."""
+def test_lease_must_replace_the_current_lease() -> None:
     handmade = HandmadeLog()
     assert handmade.give(lease(0, "one")) is None
     assert handmade.give(lease(0, "two")) == "lease"
@@ -144,8 +129,7 @@ def test_a_lease_replaces_the_present_one_only() -> None:
     assert (handmade.state.lease.number, handmade.state.lease.lease.holder) == (3, "three")
 
 
-def test_a_removal_of_a_file_that_is_gone_does_not_count() -> None:
-    """Two compactions of the same files: the second does not count, and adds nothing."""
+def test_second_removal_of_a_file_is_rejected() -> None:
     handmade = HandmadeLog()
     assert handmade.give(decision("a", adds=("x", "y"))) is None
     assert handmade.give(decision("b", adds=("xy",), removes=("x", "y"))) is None
@@ -154,8 +138,7 @@ def test_a_removal_of_a_file_that_is_gone_does_not_count() -> None:
     assert set(handmade.state.removed["t"]) == {"x", "y"}
 
 
-def test_a_file_is_added_once() -> None:
-    """A path that lives, that was removed, or that is there twice cannot be added."""
+def test_file_cannot_be_added_twice() -> None:
     handmade = HandmadeLog()
     assert handmade.give(decision("a", adds=("x",))) is None
     assert handmade.give(decision("b", adds=("x",))) == "files"
@@ -164,8 +147,7 @@ def test_a_file_is_added_once() -> None:
     assert handmade.give(decision("e", adds=("y", "y"))) == "files"
 
 
-def test_a_schema_must_go_with_the_tables() -> None:
-    """Two writers create a table with other types: the first decides. Files for no table have no schema."""
+def test_missing_or_incompatible_schema_is_rejected() -> None:
     handmade = HandmadeLog()
     assert handmade.give(decision("n", adds=("x",), schema=None)) == "schema"
     assert handmade.give(decision("a", adds=("x",))) is None
@@ -176,8 +158,7 @@ def test_a_schema_must_go_with_the_tables() -> None:
     assert handmade.state.tables["t"].created == 2
 
 
-def test_columns_are_added_and_widened_and_nothing_else() -> None:
-    """The merged schema has every column, in the wider type; folds must agree."""
+def test_merge_schemas_only_adds_and_widens_columns() -> None:
     small, large = (Column("a", "integer"),), (Column("b", "double"), Column("a", "long"))
     assert merged_schema(small, large) == (Column("a", "long"), Column("b", "double"))
     assert merged_schema(large, small) == large
@@ -192,8 +173,7 @@ def test_columns_are_added_and_widened_and_nothing_else() -> None:
     assert (handmade.state.tables["t"].created, handmade.state.tables["t"].schema_number) == (1, 2)
 
 
-def test_what_is_void_changes_nothing() -> None:
-    """A decision over two tables of which one does not fit leaves the other alone."""
+def test_rejected_commit_changes_no_table() -> None:
     handmade = HandmadeLog()
     good, bad = Change(schema=COLUMNS), Change(schema=None)
     assert handmade.give(Decision(staging("a"), {"good": good, "missing": bad})) == "schema"
@@ -201,9 +181,7 @@ def test_what_is_void_changes_nothing() -> None:
     assert handmade.state.decided == {}
 
 
-def test_old_snapshots_are_forgotten_and_the_last_one_never() -> None:
-    """Publications, from the next one on, and removed files are kept for the time that snapshots are, by the records'
-    own times."""
+def test_old_snapshots_and_removed_files_expire_but_the_latest_snapshot_stays() -> None:
     handmade = HandmadeLog(Parameters(snapshots_kept_s=10))
     handmade.give(lease(0))
     for step in range(5):
@@ -222,8 +200,8 @@ def test_old_snapshots_are_forgotten_and_the_last_one_never() -> None:
 
 
 @pytest.mark.slow
-def test_many_removed_files_are_forgotten_at_once() -> None:
-    """A million of them: with time that grows with their square this would end at the time limit."""
+def test_expiring_many_removed_files_is_not_quadratic() -> None:
+    """With a million files, quadratic time would exceed the test's time limit."""
     handmade = HandmadeLog(Parameters(snapshots_kept_s=10))
     handmade.give(lease(0))
     handmade.state.removed["t"] = dict.fromkeys(map(str, range(1_000_000)), handmade.at_us)
@@ -233,8 +211,7 @@ def test_many_removed_files_are_forgotten_at_once() -> None:
     assert handmade.state.removed == {}
 
 
-def test_what_waits_to_be_published_changes_no_file_of_the_last_snapshot() -> None:
-    """Neither a file that it adds, nor one that it removes, be it of the snapshot or of another that waits."""
+def test_pending_commits_do_not_affect_the_published_files() -> None:
     handmade = HandmadeLog()
     handmade.give(lease(0))
     handmade.give(decision("a", adds=("x", "y")))
@@ -258,8 +235,7 @@ def _eventful() -> LogState:
     return handmade.state
 
 
-def test_a_checkpoint_gives_the_fold_back() -> None:
-    """What is written and read is the same state, and goes on in the same way."""
+def test_checkpoint_restores_an_equivalent_state() -> None:
     log_state = _eventful()
     again = decode_checkpoint(encode_checkpoint(log_state), log_state.number, Parameters())
     assert vars(again) == vars(log_state)
@@ -274,8 +250,7 @@ def test_a_checkpoint_gives_the_fold_back() -> None:
     assert vars(again) == vars(log_state)
 
 
-def test_a_checkpoint_is_due_after_so_many_records() -> None:
-    """Counted from the last one."""
+def test_checkpoint_is_due_after_the_minimum_number_of_records() -> None:
     log_state = LogState(Parameters())
     log_state.number = 7 + RECORDS_BETWEEN_MIN
     assert (due(log_state, 7), due(log_state, 8)) == (True, False)

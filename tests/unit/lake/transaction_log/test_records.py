@@ -1,4 +1,4 @@
-"""The bytes of the transaction log's records: golden files, damage, and versions that are too new."""
+"""Tests of the encoding of log records: golden files, damage and newer versions."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ SECOND = "0000000000000003-22222222222222222222222222222222"
 
 
 def golden_bodies() -> list[Body]:
-    """A log of one record of each kind and shape, all of which count but the last."""
+    """Return one record body of each kind. All but the last are accepted."""
     statistics = {
         "numRecords": 2,
         "minValues": {"ts": "2026-09-21T14:13:20.000000Z", "value": 0.75},
@@ -94,7 +94,7 @@ def golden_bodies() -> list[Body]:
 
 
 def golden_records() -> list[Record]:
-    """The golden bodies, numbered."""
+    """Return the golden bodies as numbered records."""
     return [
         Record(RECORD_FORMAT, VERSION, number, f"{number:032x}", AT_US + number, "host 17 c0ffee00", body)
         for number, body in enumerate(golden_bodies(), start=1)
@@ -102,15 +102,13 @@ def golden_records() -> list[Record]:
 
 
 @pytest.mark.parametrize("record", golden_records(), ids=lambda record: str(record.number))
-def test_records_have_the_bytes_they_were_released_with(record: Record) -> None:
-    """Version 1 is what the golden file says, to the byte, and reads back."""
+def test_records_match_the_golden_files_and_round_trip(record: Record) -> None:
     content = encode_record(record)
     assert content == (GOLDEN / f"{record.number:020d}.json").read_bytes()
     assert decode_record(content, record.number) == record
 
 
-def test_the_golden_log_folds_to_the_golden_checkpoint() -> None:
-    """Records 1 to 5 count, 6 is void, and the state is the golden checkpoint, to the byte."""
+def test_golden_records_produce_the_golden_checkpoint() -> None:
     log_state = LogState(Parameters())
     assert [log_state.apply(record) for record in golden_records()] == [None] * 5 + ["decided"]
     content = encode_checkpoint(log_state)
@@ -119,8 +117,7 @@ def test_the_golden_log_folds_to_the_golden_checkpoint() -> None:
 
 
 @pytest.mark.parametrize("cut", [0, 1, 20, 21, 50])
-def test_a_record_that_was_cut_short_is_damaged(cut: int) -> None:
-    """Bytes missing at the end, or at the beginning, are seen."""
+def test_truncated_record_is_reported_as_damaged(cut: int) -> None:
     content = encode_record(golden_records()[1])
     with pytest.raises(StopError, match="transaction 2 is damaged"):
         decode_record(content[: len(content) - cut - 1], 2)
@@ -128,8 +125,7 @@ def test_a_record_that_was_cut_short_is_damaged(cut: int) -> None:
         decode_record(content[cut + 1 :], 2)
 
 
-def test_each_flipped_bit_is_seen() -> None:
-    """The checksum covers every byte of the record, and its own digits."""
+def test_every_flipped_bit_is_detected() -> None:
     content = encode_record(golden_records()[4])
     for index in range(len(content)):
         flipped = bytearray(content)
@@ -152,8 +148,7 @@ def test_each_flipped_bit_is_seen() -> None:
         (Abort("x" * 100), "transaction record bytes of"),
     ],
 )
-def test_a_record_is_bounded(body: Body, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Too many files, links or bytes are refused before anything is written."""
+def test_record_over_a_limit_is_rejected(body: Body, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("FILES_MAX", "LINKS_MAX"):
         monkeypatch.setattr(f"lake.transaction_log.records.{name}", 2)
     monkeypatch.setattr("lake.transaction_log.records.RECORD_BYTES_MAX", 200)
@@ -165,8 +160,7 @@ def _sealed(text: bytes) -> bytes:
     return text + b',"crc32":"%08x"}\n' % zlib.crc32(text)
 
 
-def test_a_newer_version_is_refused_with_the_next_step() -> None:
-    """An old reader does not guess what a newer format means."""
+def test_newer_version_is_rejected_with_advice_to_upgrade() -> None:
     text = encode_record(golden_records()[0])[:-21].replace(b'"version":1', b'"version":2')
     with pytest.raises(StopError, match=r"transaction 1 is in version 2 of .*reads up to 1; upgrade Edgewater"):
         decode_record(_sealed(text), 1)
@@ -181,14 +175,12 @@ def test_a_newer_version_is_refused_with_the_next_step() -> None:
         (b'"replaces":0', b'"replaces":"x"', "not a valid"),
     ],
 )
-def test_a_record_that_is_something_else_is_refused(old: bytes, new: bytes, message: str) -> None:
-    """Another kind, format, number or type is an error that says so."""
+def test_record_of_the_wrong_kind_format_number_or_type_is_rejected(old: bytes, new: bytes, message: str) -> None:
     text = encode_record(golden_records()[0])[:-21].replace(old, new)
     with pytest.raises(StopError, match=message):
         decode_record(_sealed(text), 1)
 
 
-def test_members_that_are_not_known_are_ignored() -> None:
-    """Within a version, additions that do not change what counts are allowed."""
+def test_unknown_members_are_ignored() -> None:
     text = encode_record(golden_records()[4])[:-21] + b',"colour":"blue"'
     assert decode_record(_sealed(text), 5) == golden_records()[4]

@@ -1,4 +1,4 @@
-"""Transactions that meet others: who is first, who does it again, who is told; answers that get lost."""
+"""Tests of committing user transactions: conflicts, retries and lost responses."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from lake.stores.storage import DirectoryStorage
 from lake.tables.staging import Prepared
 from lake.transaction_log.coordinator import AbortedError
 from lake.transaction_log.records import Abort
-from lake.user_transactions import commit, row_deletion
+from lake.user_transactions import row_deletion
 from lake.user_transactions.predicates import condition
 from tests.kit.lake_pairs import all_rows, in_block, on_disk, pairs
 
 
 @pytest.fixture
 def here(tmp_path: Path) -> lake.Lake:
-    """A lake with rows 1 to 3 and 4 to 6 in two files of table a, and none in b."""
+    """A lake whose table a has rows 1 to 3 and 4 to 6 in two files, and whose table b is empty."""
     here = lake.open(tmp_path / "lake", create=True)
     here.commit({"a": pairs((1, "u"), (2, "v"), (3, "w"))})
     here.commit({"a": pairs((4, "u"), (5, "v"), (6, "w"))})
@@ -30,8 +30,7 @@ def here(tmp_path: Path) -> lake.Lake:
     return here
 
 
-def test_who_is_second_does_it_again(here: lake.Lake) -> None:
-    """On the newer snapshot, when the block has read nothing: an abort is recorded, what was staged is deleted."""
+def test_conflicting_transaction_without_reads_is_retried_automatically(here: lake.Lake) -> None:
     with here.transaction() as t:
         t.overwrite("a", pairs((1, "second")), where="id <= 2")
         with here.transaction() as other:
@@ -45,8 +44,8 @@ def test_who_is_second_does_it_again(here: lake.Lake) -> None:
     assert not [name for name in on_disk(here, "a") if any(name.startswith(staging) for staging in named)]
 
 
-def test_who_has_read_is_told_instead(here: lake.Lake) -> None:
-    """What the block writes may come from what it has read: it is not done again, and the error names who was first."""
+def test_conflicting_transaction_with_reads_raises_conflict_error(here: lake.Lake) -> None:
+    """Its writes may depend on what it read, so it cannot be retried automatically."""
     others = []
 
     def block(t: lake.Transaction) -> None:
@@ -62,8 +61,7 @@ def test_who_has_read_is_told_instead(here: lake.Lake) -> None:
 
 
 @pytest.mark.slow
-def test_transact_runs_the_block_again(here: lake.Lake) -> None:
-    """A read-modify-write that meets another one is right in the end."""
+def test_transact_reruns_the_function_after_a_conflict(here: lake.Lake) -> None:
     others = 0
 
     def shout(t: lake.Transaction) -> None:
@@ -84,9 +82,8 @@ def test_transact_runs_the_block_again(here: lake.Lake) -> None:
 
 
 @pytest.mark.slow
-def test_tries_are_bounded(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another transaction is first each time: in the end the error says how often."""
-    monkeypatch.setattr(commit, "TRIES_MAX", 3)
+def test_conflict_retries_are_limited(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lake.user_transactions.commit.TRIES_MAX", 3)
     real = here._commits.prepare
 
     def prepare(*arguments: Any, **more: Any) -> Prepared:
@@ -104,8 +101,7 @@ def test_tries_are_bounded(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> 
     assert all_rows(here, "a")[0] == (1, "first")
 
 
-def test_who_is_told_of_a_conflict_finds_the_other_applied(here: lake.Lake) -> None:
-    """The other one was decided by a process that is dead: the block run again sees it, and is not told for ever."""
+def test_conflict_publishes_the_commit_of_a_dead_process_for_the_retry(here: lake.Lake) -> None:
 
     def block(t: lake.Transaction) -> None:
         (value,) = t.query("SELECT x FROM a WHERE id = 1").arrow()["x"].to_pylist()
@@ -121,9 +117,8 @@ def test_who_is_told_of_a_conflict_finds_the_other_applied(here: lake.Lake) -> N
     assert all_rows(here, "a")[0] == (1, "first!")
 
 
-def test_a_lost_answer_is_settled(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The decision is in the log though its answer was lost, or it never is: nothing is doubled, nothing half done."""
-    monkeypatch.setattr(commit, "_PAUSES", Backoff(0, 0))
+def test_lost_commit_response_is_resolved_without_duplicates(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lake.user_transactions.commit._PAUSES", Backoff(0, 0))
     real = DirectoryStorage.create
 
     def lost(self: DirectoryStorage, path: str, content: bytes, point: str) -> bool:
@@ -158,17 +153,15 @@ def test_a_lost_answer_is_settled(here: lake.Lake, monkeypatch: pytest.MonkeyPat
         in_block(here, lambda t: t.append("a", pairs((9, "x"))))
 
 
-def test_what_counts_but_is_not_visible_is_said(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An applier elsewhere does not move: the transaction is not to be run again."""
-    monkeypatch.setattr(commit, "PUBLISHED_WITHIN_S", 0.05)
+def test_invisible_or_unknown_commit_raises_stop_error(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lake.user_transactions.commit.PUBLISHED_WITHIN_S", 0.05)
     monkeypatch.setattr(here._commits, "publish", lambda: 0)
     message = r"transaction \d+ is committed, but was not visible within 0.05 s; do not run it"
     with pytest.raises(StopError, match=message):
         in_block(here, lambda t: t.append("a", pairs((7, "x"))))
 
 
-def test_what_was_given_up_meanwhile_is_staged_again(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A cleaner took its files for left ones: another staging id, the same transaction."""
+def test_transaction_aborted_by_maintenance_is_staged_again(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     real = here._commits.prepare
 
     def prepare(*arguments: Any, **more: Any) -> Prepared:
@@ -186,8 +179,7 @@ def test_what_was_given_up_meanwhile_is_staged_again(here: lake.Lake, monkeypatc
     assert all_rows(here, "a") == [(2, "v"), (3, "w"), (4, "u"), (5, "v"), (6, "w"), (7, "x")]
 
 
-def test_rows_that_come_meanwhile_are_not_removed(here: lake.Lake) -> None:
-    """A delete is about the rows of the snapshot that it began with."""
+def test_delete_does_not_remove_concurrently_appended_rows(here: lake.Lake) -> None:
     with here.transaction() as t:
         t.delete("a", where="x = 'u'")
         here.commit({"a": pairs((7, "u"))})

@@ -1,4 +1,4 @@
-"""What a `where` may be, and which files it can match."""
+"""Tests of validating `where` conditions and of pruning files by them."""
 
 from __future__ import annotations
 
@@ -52,14 +52,12 @@ def _time(day: int) -> datetime:
         ("read_text('/etc/passwd') IS NULL", r"read_text"),
     ],
 )
-def test_what_is_no_condition_is_refused(where: str, reason: str) -> None:
-    """One expression over a row's own columns, true or false, without an effect; the message says what is wrong."""
+def test_invalid_condition_is_rejected_with_the_reason(where: str, reason: str) -> None:
     with pytest.raises(RejectError, match=reason):
         condition("t", where, (), COLUMNS)
 
 
-def test_who_asks_at_once_has_tables_of_its_own() -> None:
-    """They share one DuckDB, in which nobody's files can be opened."""
+def test_concurrent_sessions_see_only_their_own_tables() -> None:
     columns = (Column("a", "long"),)
     one, other = (Relation("t", columns, None, rows=pa.table({"a": [value]})) for value in (1, 2))
     with asking([one]) as ask, asking([other]) as ask_other:
@@ -68,8 +66,7 @@ def test_who_asks_at_once_has_tables_of_its_own() -> None:
             ask("SELECT * FROM read_text(?)", [__file__])
 
 
-def test_conditions_are_bounded_and_texts() -> None:
-    """As text of at most so many characters, with `?` for parameters."""
+def test_condition_must_be_a_short_string_with_positional_parameters() -> None:
     with pytest.raises(LimitError, match="give its values as parameters"):
         condition("t", "a = 1" + " " * CHARACTERS_MAX, (), COLUMNS)
     with pytest.raises(RejectError, match="where must be a condition as a string"):
@@ -79,7 +76,7 @@ def test_conditions_are_bounded_and_texts() -> None:
 
 
 def _files() -> pa.Table:
-    """A file of low values, one of high values, one without statistics."""
+    """Return a file list with one file of low values, one of high values and one without statistics."""
     return pa.table(
         {
             "path": ["low", "high", "unknown"],
@@ -112,7 +109,7 @@ def _files() -> pa.Table:
         ("ts < ?", (_time(5),), "low unknown"),
         ("ts < ?", (date(2026, 1, 5),), "low unknown"),
         ("b >= 'x'", (), "high unknown"),
-        # Nothing is concluded from what is not a plain comparison in the column's own order.
+        # Only a plain comparison in the column's own sort order can prune files.
         ("NOT (a > 50)", (), "low high unknown"),
         ("a + 0 > 50", (), "low high unknown"),
         ("b = 5", (), "low high unknown"),
@@ -124,8 +121,9 @@ def _files() -> pa.Table:
         ("v = 'NaN'::DOUBLE OR a = 3", (), "low high unknown"),
     ],
 )
-def test_files_are_chosen_by_their_statistics(where: str, parameters: tuple[Any, ...], paths: str) -> None:
-    """Only comparisons with constants leave out a file; one without statistics always stays."""
+def test_files_are_pruned_only_by_comparisons_with_constants(
+    where: str, parameters: tuple[Any, ...], paths: str
+) -> None:
     found = matchable(condition("t", where, parameters, COLUMNS), COLUMNS, _files())
     assert " ".join(found["path"].to_pylist()) == paths
 
@@ -162,8 +160,7 @@ _ROWS = st.lists(
 @pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(where=_WHERE, files=st.lists(_ROWS, min_size=1, max_size=5))
-def test_no_file_with_a_match_is_left_out(where: str, files: list[list[tuple[Any, Any, Any]]]) -> None:
-    """Whatever the condition and the values: a file that is left out has no row that fulfils it."""
+def test_pruning_never_drops_a_file_with_a_match(where: str, files: list[list[tuple[Any, Any, Any]]]) -> None:
     columns = (Column("a", "long"), Column("b", "string"), Column("v", "double"))
     types = (pa.int64(), pa.string(), pa.float64())
     listed: dict[str, list[Any]] = {"path": [str(at) for at in range(len(files))]}

@@ -1,4 +1,4 @@
-"""Columns that become wider: every file is written anew, in one transaction, and no value changes for anybody."""
+"""Tests of widening columns, which rewrites all files in one transaction without changing a value."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ EXACT = 1 << 53
 
 @pytest.fixture
 def here(tmp_path: Path) -> lake.Lake:
-    """A lake with a table of 32-bit numbers, in two files."""
+    """A lake with a table of 32-bit numbers in two files."""
     found = lake.open(tmp_path / "lake", create=True)
     found.commit({"t": pa.table({"a": pa.array([1, None], pa.int32()), "s": ["x", "y"]})})
     found.commit({"t": pa.table({"a": pa.array([2], pa.int32())})})
@@ -43,8 +43,7 @@ def _values(here: lake.Lake, at: int | None = None) -> list[object]:
     return list(here.snapshot(at).query("SELECT a FROM t ORDER BY a NULLS LAST").arrow()["a"].to_pylist())
 
 
-def test_the_types_that_go_together() -> None:
-    """The narrowest that holds both, for whole numbers, fractions and one of each; text and times with nothing else."""
+def test_common_type_is_the_narrowest_that_holds_both() -> None:
     assert common_type(pa.int8(), pa.int32()) == common_type(pa.int32(), pa.int8()) == pa.int32()
     assert common_type(pa.float32(), pa.float64()) == pa.float64()
     assert common_type(pa.float32(), pa.int8()) == common_type(pa.int64(), pa.float64()) == pa.float64()
@@ -54,13 +53,11 @@ def test_the_types_that_go_together() -> None:
 
 
 @pytest.mark.parametrize("number", [EXACT + 1, -EXACT - 1, (1 << 63) - 1])
-def test_a_number_without_an_exact_double(number: int) -> None:
-    """One among many is enough."""
+def test_cast_fails_if_any_integer_has_no_exact_double(number: int) -> None:
     assert exactly(pa.chunked_array([[1], [number]]), pa.float64()) is None
 
 
-def test_rows_of_a_wider_type_make_the_table_wider(here: lake.Lake) -> None:
-    """To long, then to double; earlier snapshots and Delta versions keep what they had."""
+def test_wider_rows_widen_the_table_and_leave_old_snapshots_unchanged(here: lake.Lake) -> None:
     before = _delta(here).version()
     here.commit({"t": pa.table({"a": [1 << 40], "s": ["z"]})})
     assert _values(here) == [1, 2, 1 << 40, None]
@@ -82,8 +79,7 @@ def test_rows_of_a_wider_type_make_the_table_wider(here: lake.Lake) -> None:
     assert not here._commits.examine(deep=True).findings
 
 
-def test_a_long_with_values_beyond_the_exact_stays_long(here: lake.Lake) -> None:
-    """The message has the values; and both ends of the exact are taken."""
+def test_long_column_with_inexact_values_is_not_widened(here: lake.Lake) -> None:
     here.commit({"t": pa.table({"a": [EXACT, -EXACT]})})
     here.check("t", pa.table({"a": [0.5]}))
     here.commit({"t": pa.table({"a": [EXACT + 1]})})
@@ -94,8 +90,7 @@ def test_a_long_with_values_beyond_the_exact_stays_long(here: lake.Lake) -> None
     assert _values(here)[-2] == EXACT + 1
 
 
-def test_a_table_that_is_too_large_is_not_rewritten(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The rows that would need it are refused, those in the table's own type are not."""
+def test_table_over_the_size_limit_is_not_widened(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(schema_evolution, "WIDENED_BYTES_MAX", 100)
     with pytest.raises(LimitError, match="bytes of table t, which would be rewritten for a to be long"):
         here._commits.prepare({"t": pa.table({"a": [1]})})
@@ -106,8 +101,7 @@ def test_a_table_that_is_too_large_is_not_rewritten(here: lake.Lake, monkeypatch
     assert _values(here) == [1, 2, 3, None]
 
 
-def test_a_table_of_too_many_files_is_not_rewritten(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They would make too long a record; nothing stays of the try."""
+def test_table_with_too_many_files_is_not_widened(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table_migration, "FILES_MAX", 1)
     folder = Path(here.location) / "tables/t"
     with pytest.raises(LimitError, match=r"files of table t, which must be rewritten, .*2.* maintain --once"):
@@ -115,8 +109,7 @@ def test_a_table_of_too_many_files_is_not_rewritten(here: lake.Lake, monkeypatch
     assert len(list(folder.glob("*.parquet"))) == 2
 
 
-def test_what_another_writer_staged_in_the_old_type_does_not_count(here: lake.Lake) -> None:
-    """It prepares again, and what it had staged is deleted."""
+def test_rows_staged_in_the_old_type_are_rejected_after_widening(here: lake.Lake) -> None:
     other = lake.open(here.location)
     stale = other._commits.prepare({"t": pa.table({"a": pa.array([3], pa.int32())})})
     wide = here._commits.prepare({"t": pa.table({"a": [1 << 40]})})
@@ -134,8 +127,7 @@ def test_what_another_writer_staged_in_the_old_type_does_not_count(here: lake.La
     assert not here._commits.examine(deep=True).findings
 
 
-def test_what_comes_while_a_table_is_written_anew(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each round writes only what came in the one before, or was merged; new columns and unpublished files go along."""
+def test_each_widening_round_rewrites_only_new_files(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table_migration, "ROWS_MAX", 2)
     written: list[int] = []
 
@@ -176,8 +168,7 @@ def test_what_comes_while_a_table_is_written_anew(here: lake.Lake, monkeypatch: 
     assert not here._commits.examine(deep=True).findings
 
 
-def test_a_value_without_an_exact_double_that_came_in_between(here: lake.Lake) -> None:
-    """The rows are refused as they would have been before, and nothing of them stays."""
+def test_widening_is_rejected_if_an_inexact_value_arrives_meanwhile(here: lake.Lake) -> None:
     here.commit({"t": pa.table({"a": [1]})})
     prepared = here._commits.prepare({"t": pa.table({"a": [0.5]})})
     here.commit({"t": pa.table({"a": [EXACT + 1]})})
@@ -187,8 +178,7 @@ def test_a_value_without_an_exact_double_that_came_in_between(here: lake.Lake) -
     assert _values(here) == [1, 1, 2, EXACT + 1, None]
 
 
-def test_in_a_transaction_of_peoples_own(here: lake.Lake) -> None:
-    """Append, overwrite and delete go with it; a type that does not fit names the column, and nothing happens."""
+def test_widening_works_with_append_overwrite_and_delete(here: lake.Lake) -> None:
     with here.transaction() as t:
         t.delete("t", where="a = 2")
         t.append("t", pa.table({"a": [0.25]}))
@@ -208,8 +198,7 @@ def test_in_a_transaction_of_peoples_own(here: lake.Lake) -> None:
     assert _values(here) == [0.25, 1.0, 1.0, None]
 
 
-def test_decided_together_with_what_made_the_table(tmp_path: Path) -> None:
-    """One round of applying: the narrow file never enters the Delta log, or comes and goes."""
+def test_widening_can_be_published_together_with_the_tables_creation(tmp_path: Path) -> None:
     here = lake.open(tmp_path, create=True)
     first = here._commits.commit(here._commits.prepare({"t": pa.table({"a": pa.array([1], pa.int32())})}))
     assert here.snapshot().transaction < first
@@ -218,8 +207,7 @@ def test_decided_together_with_what_made_the_table(tmp_path: Path) -> None:
     assert _values(here) == [0.5, 1.0]
 
 
-def test_two_make_a_table_at_once(tmp_path: Path) -> None:
-    """What was staged before the other's table was there may lack its columns; both files are read."""
+def test_concurrently_created_table_has_the_columns_of_both_writers(tmp_path: Path) -> None:
     with lake.open(tmp_path, create=True) as here:
         first = here._commits.prepare({"t": pa.table({"n": [1], "more": ["x"]})})
         second = here._commits.prepare({"t": pa.table({"n": [2]})})
@@ -232,8 +220,7 @@ def test_two_make_a_table_at_once(tmp_path: Path) -> None:
         assert here._commits._coordinator.view(lambda state: state.tables["t"].schema_number) < number, "no change"
 
 
-def test_a_decision_leaves_only_files_of_the_tables_types() -> None:
-    """Wider without removing all files, or staged before the columns changed: refused by the writer itself."""
+def test_commit_that_would_leave_files_of_old_types_is_rejected() -> None:
     log_state = LogState(Parameters())
     log_state.number = 9
     log_state.tables["t"] = TableState((INT,), 1, 5, {"x": 1, "y": 2})
@@ -252,8 +239,8 @@ def test_a_decision_leaves_only_files_of_the_tables_types() -> None:
     assert not fits(Change((Column("a", "byte"),), new))
 
 
-def test_a_delta_table_that_is_not_as_the_log_says_stops_the_applier(here: lake.Lake) -> None:
-    """Somebody else added a file to it: it would be lost with the rewriting."""
+def test_widening_stops_if_the_delta_table_has_a_foreign_file(here: lake.Lake) -> None:
+    """The rewrite would lose that file."""
     prepared = here._commits.prepare({"t": pa.table({"a": [0.5]})})
     here._commits.commit(prepared)
     folder = Path(here.location) / "tables" / "t"

@@ -1,4 +1,4 @@
-"""Transactions of people's own programs: what a block changes, what it sees, who is first, what cannot be."""
+"""Tests of `Transaction`: its changes, its reads and its limits."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _files(here: lake.Lake, table: str) -> set[str]:
 
 @pytest.fixture
 def here(tmp_path: Path) -> lake.Lake:
-    """A lake with rows 1 to 3 and 4 to 6 in two files of table a, and none in b."""
+    """A lake whose table a has rows 1 to 3 and 4 to 6 in two files, and whose table b is empty."""
     here = lake.open(tmp_path / "lake", create=True)
     here.commit({"a": pairs((1, "u"), (2, "v"), (3, "w"))})
     here.commit({"a": pairs((4, "u"), (5, "v"), (6, "w"))})
@@ -33,8 +33,7 @@ def here(tmp_path: Path) -> lake.Lake:
     return here
 
 
-def test_a_block_changes_several_tables_at_once(here: lake.Lake) -> None:
-    """Rows are appended, replaced and removed by one transaction; `number` is it, `removed` tells how many."""
+def test_transaction_changes_several_tables_atomically(here: lake.Lake) -> None:
     before = here._commits.progress().transaction
     with here.transaction() as t:
         t.append("b", pa.table({"n": [1]}))
@@ -51,8 +50,7 @@ def test_a_block_changes_several_tables_at_once(here: lake.Lake) -> None:
     assert here._commits.chain("any", 0).transaction == 0
 
 
-def test_files_without_a_match_are_not_touched(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that cannot have a match by its statistics is not even read; one whose rows all match goes as it is."""
+def test_delete_leaves_files_without_a_match_untouched(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = sorted(_files(here, "a"))
     chosen: list[list[str]] = []
     real = row_deletion._asked
@@ -61,7 +59,7 @@ def test_files_without_a_match_are_not_touched(here: lake.Lake, monkeypatch: pyt
         chosen.append([Path(file).name for file in relation.files])
         return real(relation, sql, conditions)
 
-    monkeypatch.setattr(row_deletion, "_asked", asked)
+    monkeypatch.setattr("lake.user_transactions.row_deletion._asked", asked)
     with here.transaction() as t:
         t.delete("a", where="id <= 2")
     assert chosen == [[first]]
@@ -74,10 +72,7 @@ def test_files_without_a_match_are_not_touched(here: lake.Lake, monkeypatch: pyt
     assert all_rows(here, "a") == [(3, "w")]
 
 
-def test_files_that_duckdb_does_not_name_are_counted_one_by_one(
-    here: lake.Lake, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As those in an object store: the same matches, a file at a time."""
+def test_per_file_match_counts_equal_those_of_a_single_query(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     conditions = [condition("a", "id IN (1, 2, 4)", (), here.snapshot().columns("a"))]
     snapshot = here.snapshot()
     at_once = row_deletion._matches(snapshot, "a", snapshot.file_list("a"), conditions)
@@ -87,7 +82,6 @@ def test_files_that_duckdb_does_not_name_are_counted_one_by_one(
 
 
 def test_overwrite_without_a_condition_replaces_the_whole_table(here: lake.Lake) -> None:
-    """All files go, none is read."""
     with here.transaction() as t:
         t.overwrite("a", pairs((9, "z")))
     assert (t.removed, all_rows(here, "a")) == ({"a": 6}, [(9, "z")])
@@ -99,8 +93,7 @@ def test_overwrite_without_a_condition_replaces_the_whole_table(here: lake.Lake)
     assert all_rows(here, "new") == [(1, "first")]
 
 
-def test_what_was_appended_before_is_removed_too(here: lake.Lake) -> None:
-    """Within a block, one step sees the rows of the one before, whichever table they are in."""
+def test_delete_also_removes_rows_appended_earlier_in_the_transaction(here: lake.Lake) -> None:
     with here.transaction() as t:
         t.append("a", pairs((7, "u"), (8, "v")))
         t.delete("a", where="id IN (1, 7)")
@@ -112,8 +105,7 @@ def test_what_was_appended_before_is_removed_too(here: lake.Lake) -> None:
     assert t.removed == {"a": 2}
 
 
-def test_an_exception_changes_nothing(here: lake.Lake) -> None:
-    """Nothing is staged, nothing is in the log."""
+def test_exception_in_the_block_changes_nothing(here: lake.Lake) -> None:
     records, files = len(here._commits.records()), on_disk(here, "a")
 
     def block() -> None:
@@ -128,8 +120,7 @@ def test_an_exception_changes_nothing(here: lake.Lake) -> None:
     assert len(all_rows(here, "a")) == 6
 
 
-def test_a_block_that_changes_nothing_is_no_transaction(here: lake.Lake) -> None:
-    """No match, no rows, nothing at all: no record."""
+def test_transaction_without_changes_writes_no_record(here: lake.Lake) -> None:
     records = len(here._commits.records())
     with here.transaction() as t:
         t.delete("a", where="id = 99")
@@ -137,8 +128,7 @@ def test_a_block_that_changes_nothing_is_no_transaction(here: lake.Lake) -> None
     assert (t.number, t.removed, len(here._commits.records())) == (None, {}, records)
 
 
-def test_reads_in_a_block_are_of_the_beginning(here: lake.Lake) -> None:
-    """Neither what others commit meanwhile nor the block's own changes."""
+def test_reads_see_only_the_initial_snapshot(here: lake.Lake) -> None:
     with here.transaction() as t:
         t.append("a", pairs((7, "own")))
         here.commit({"a": pairs((8, "other"))})
@@ -147,8 +137,7 @@ def test_reads_in_a_block_are_of_the_beginning(here: lake.Lake) -> None:
     assert len(all_rows(here, "a")) == 8
 
 
-def test_partial_rows_are_chosen_by_their_keys(here: lake.Lake) -> None:
-    """Removing by a value that changes when rows are folded is refused; by keys, all partial rows of a group go."""
+def test_partial_rows_can_be_deleted_only_by_key_columns(here: lake.Lake) -> None:
     for seq in (1, 2):
         here.commit({"readings_1m": partials_from(readings(10, seq=seq).cast(READINGS))})
     with pytest.raises(RejectError, match=r"no column count(.|\n)*are chosen by their keys \(minute, device, name\)"):
@@ -164,8 +153,7 @@ def test_partial_rows_are_chosen_by_their_keys(here: lake.Lake) -> None:
     assert here.query("SELECT name, count FROM readings_1m").arrow().to_pylist() == [{"name": "b", "count": 2}]
 
 
-def test_every_value_that_stays_is_what_it_was(here: lake.Lake) -> None:
-    """Through a rewrite: extreme times and numbers, NaN, nulls, bytes, empty text, columns that came later."""
+def test_rewrite_preserves_every_remaining_value(here: lake.Lake) -> None:
     rows = pa.table(
         {
             "id": pa.array(range(6), pa.int64()),
@@ -192,8 +180,9 @@ def test_every_value_that_stays_is_what_it_was(here: lake.Lake) -> None:
     assert list(map(repr, after["v"].to_pylist())) == list(map(repr, kept["v"].to_pylist()))
 
 
-def test_what_stays_is_streamed(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In files of bounded size, in order; none of them is held with another."""
+def test_remaining_rows_are_streamed_into_bounded_files_in_order(
+    here: lake.Lake, monkeypatch: pytest.MonkeyPatch
+) -> None:
     here.commit({"many": pa.table({"n": range(10_000)})})
     monkeypatch.setattr(row_deletion, "ROWS_MAX", 1500)
     monkeypatch.setattr(row_deletion, "_BATCH_ROWS", 2048)
@@ -205,8 +194,7 @@ def test_what_stays_is_streamed(here: lake.Lake, monkeypatch: pytest.MonkeyPatch
     assert len(_files(here, "many")) > 3
 
 
-def test_a_condition_that_fails_on_a_value_changes_nothing(here: lake.Lake) -> None:
-    """Found before anything is staged."""
+def test_condition_that_fails_on_a_value_changes_nothing(here: lake.Lake) -> None:
     files = on_disk(here, "a")
 
     def block(t: lake.Transaction) -> None:
@@ -219,8 +207,7 @@ def test_a_condition_that_fails_on_a_value_changes_nothing(here: lake.Lake) -> N
     assert on_disk(here, "b") == set()
 
 
-def test_what_cannot_be_is_refused_in_the_block(here: lake.Lake) -> None:
-    """A table that is not there, rows that do not fit or do not go together, a block that is over."""
+def test_invalid_operations_are_rejected_immediately(here: lake.Lake) -> None:
     with here.transaction() as t:
         with pytest.raises(RejectError, match="there is no table 'c' in this snapshot"):
             t.delete("c", where="true")
@@ -241,16 +228,14 @@ def test_what_cannot_be_is_refused_in_the_block(here: lake.Lake) -> None:
         here.transaction().delete("a", where="true")
 
 
-def test_rows_of_a_block_are_bounded(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are held until it ends."""
+def test_appended_bytes_are_limited(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(changes, "APPENDED_BYTES_MAX", 100)
     with pytest.raises(LimitError, match="append in several transactions"):
         in_block(here, lambda t: [t.append("a", pairs((number, "x"))) for number in range(100)])
     assert len(all_rows(here, "a")) == 6
 
 
-def test_dictionaries_need_not_be_the_same(here: lake.Lake) -> None:
-    """Rows that are appended one after the other, coded differently."""
+def test_appends_may_have_different_dictionaries(here: lake.Lake) -> None:
     with here.transaction() as t:
         for text in ("p", "q"):
             t.append("coded", pa.table({"x": pa.array([text]).dictionary_encode()}))
