@@ -1,4 +1,4 @@
-"""A lake of commit 2a3e8d6: five readings of 95, the open alarm that was told of them, and a step's memory."""
+"""Test a lake written by commit 2a3e8d6. It has five readings of 95, an open and notified alarm, and a step's state."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from tests.property.test_following import made_job
 from tests.unit.edgewater_server.alarms.test_service import HOT, Stack, readings
 
 
-def test_an_open_alarm_and_a_memory_go_on(tmp_path: Path) -> None:
-    """The alarm is not told again, and its end is."""
+def test_open_alarm_is_not_notified_again_and_step_state_continues(tmp_path: Path) -> None:
     with tarfile.open(Path(__file__).with_name("2a3e8d6-alarms.tar.xz")) as sample:
         sample.extraction_filter = getattr(tarfile, "data_filter", None)
         sample.extractall(tmp_path)  # noqa: S202 - our own

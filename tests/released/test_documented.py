@@ -1,6 +1,6 @@
-"""What a release documents works with every later version: imports, commands, flags, settings and routes.
+"""Test that the imports, commands, flags, settings and routes that a release documented still work.
 
-`write_documented_names.py` has collected them into the folder of each release.
+`write_documented_names.py` collected them into each release's folder.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def boiler():
 """
 HERE = Path(__file__).parent
 _INCOMPLETE = r"needs a value|needs at least one value|(is|are) missing|is required"
-"""The errors for a command line whose words are all known, but too few."""
+"""Matches the errors for a command line that has only valid words but lacks something."""
 
 
 def _lines(name: str) -> list[str]:
@@ -56,15 +56,14 @@ def _lines(name: str) -> list[str]:
 
 
 @pytest.mark.parametrize("line", _lines("imports"))
-def test_an_import_works(line: str) -> None:
-    """The module is there, and has the name."""
+def test_every_documented_import_works(line: str) -> None:
     module, _, name = line.partition(" ")
     found = importlib.import_module(module)
     assert not name or getattr(found, name)
 
 
-def test_every_command_is_understood(capsys: pytest.CaptureFixture[str]) -> None:
-    """Each line parses. Where a page names a command without what it needs (`edgewater agent enroll`), it is known."""
+def test_every_documented_command_line_parses(capsys: pytest.CaptureFixture[str]) -> None:
+    """A page may name a command without its required arguments. Such a command only has to exist."""
     lines = _lines("commands")
     assert len(lines) > 200
     parser = functools.cache(command_parser)
@@ -118,7 +117,7 @@ def test_every_function_and_method_takes_its_documented_arguments() -> None:
 
 
 def test_every_command_has_its_documented_flags(capsys: pytest.CaptureFixture[str]) -> None:
-    """The parser is asked, so a flag may live on as a hidden alias. A known flag lacks at most its value."""
+    """This asks the parser, so a hidden alias counts. The only error allowed is a missing value or argument."""
     lines = _lines("flags")
     assert len(lines) > 500
     parser = functools.cache(command_parser)

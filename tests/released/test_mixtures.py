@@ -1,10 +1,10 @@
-"""Released and today's processes work together under `kill -9`: each row that a device accepted lands exactly once.
+"""Test that released and current processes work together under `kill -9`, storing each accepted row exactly once.
 
-Two mixtures have all four pairs of neighbours; in the third everything is upgraded one by one, while bridges of one
-group and workers of one group are of different versions.
+Two mixtures cover all four pairs of neighboring services. The third upgrades the services one by one, so that a group
+has bridges or workers of different versions.
 
-Where a format's version is raised, an old process cannot go on with what a new one wrote: it must stop and say
-"upgrade". Such a case belongs here, as a test that starts the old process on it, beside those that mix what still fits.
+When a format's version is raised, an old process must stop on data from a new one and tell the user to upgrade. Add a
+test here that starts the old process on such data.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ ROWS_BETWEEN = 200
 
 @pytest.fixture(params=RELEASES)
 def old(request: pytest.FixtureRequest) -> Path:
-    """The code of each release in turn."""
+    """Provide the code of each release in turn."""
     return released_program(request.param)
 
 
@@ -42,7 +42,7 @@ def _parts(chain: Chain) -> dict[str, Product]:
 
 @contextmanager
 def _mixed(directory: Path, old: Path, released: Sequence[str], others: Sequence[str] = ()) -> Iterator[Chain]:
-    """A chain whose parts in `released` (by the beginnings of their names) are of the release, all others of today."""
+    """Build a pipeline in which services whose names start with an entry of `released` run the release's code."""
     with embedded_services(directory) as services:
         # Most of the time goes into waiting for the group to give up a killed member.
         options = {"bridge": ("--session-timeout-s", "3")}
@@ -62,7 +62,7 @@ def _mixed(directory: Path, old: Path, released: Sequence[str], others: Sequence
 
 
 def _kill(chain: Chain, name: str, generator: random.Random) -> None:
-    """Let the devices accept more rows, and a random part of them under way; then kill -9, and start it again."""
+    """Let the devices accept more rows, then kill a service while some are in flight, and restart it."""
     accepted = chain.accepted_rows() + generator.randrange(ROWS_BETWEEN)
     until(lambda: (chain.revive(), chain.accepted_rows() > accepted)[1], what=f"more than {accepted} rows accepted")
     part = _parts(chain)[name]
@@ -79,8 +79,8 @@ def _lands(chain: Chain, services: Services) -> None:
 
 
 @pytest.mark.parametrize("released", [("agent", "worker"), ("bridge",)], ids="-".join)
-def test_neighbours_of_two_versions(old: Path, released: tuple[str, ...], tmp_path: Path) -> None:
-    """Old agents with a new bridge and an old worker; new agents with an old bridge and a new worker."""
+def test_mixed_version_pipeline_stores_each_row_once(old: Path, released: tuple[str, ...], tmp_path: Path) -> None:
+    """This covers old agents with a new bridge and an old worker, and the opposite."""
     generator = random.Random(7)
     with _mixed(tmp_path, old, released) as chain:
         until(lambda: chain.accepted_rows() > 0, what="the first rows")
@@ -90,8 +90,7 @@ def test_neighbours_of_two_versions(old: Path, released: tuple[str, ...], tmp_pa
             _kill(chain, name, generator)
 
 
-def test_everything_is_upgraded_while_it_works(old: Path, tmp_path: Path) -> None:
-    """A fleet of the release is killed part by part, and each comes back as today's."""
+def test_rolling_upgrade_under_load_stores_each_row_once(old: Path, tmp_path: Path) -> None:
     generator = random.Random(8)
     with _mixed(tmp_path, old, ("",), others=("bridge-2", "worker-2")) as chain:
         until(lambda: chain.accepted_rows() > 0, what="the first rows")

@@ -1,9 +1,9 @@
-"""The folder of a release's killed stack opens whole with today's code, and everything in it continues.
+"""Test that current code opens the folder of a release's killed stack, and that everything in it resumes.
 
-`write_plant_sample.py` wrote the sample. Every expected value here follows by hand from these temperatures:
+`write_plant_sample.py` wrote the sample. All expected values can be derived by hand from these temperatures:
 
-    2025-01-15 (deleted since)   boiler-1: 95, 96, 70   boiler-2: 85, 87
-    2025-01-16 (held rows)       boiler-1: 91, 93       boiler-3: 82
+    2025-01-15 (since deleted)      boiler-1: 95, 96, 70   boiler-2: 85, 87
+    2025-01-16 (uncommitted rows)   boiler-1: 91, 93       boiler-3: 82
 """
 
 from __future__ import annotations
@@ -70,13 +70,13 @@ REGISTRY = "SELECT device, name, site, label.service FROM devices WHERE site IS 
 
 @pytest.fixture(params=releases_with("plant.tar.xz"), ids=lambda release: release.name)
 def plant(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """The unpacked sample of each release in turn: the user's files, and the stack's folder `data`."""
+    """Unpack each release's sample in turn. It has the user's files and the stack's folder `data`."""
     return unpacked(request.param, "plant", tmp_path)
 
 
 @pytest.fixture
 def here(plant: Path) -> Iterator[Lake]:
-    """The sample's lake."""
+    """Open the sample's lake."""
     with public.open(plant / "data") as opened:
         yield opened
 

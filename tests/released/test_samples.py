@@ -1,6 +1,6 @@
-"""What released versions have stored opens with today's code, has every row, and goes on.
+"""Test that current code opens the data that releases have stored, finds every row, and can add more.
 
-Each folder beside this file is a release; `write_basic_samples.py` says what is in it.
+Each folder next to this file is a release. `write_basic_samples.py` describes its samples.
 """
 
 from __future__ import annotations
@@ -35,25 +35,24 @@ DAY_S = 24 * 3600
 
 @pytest.fixture(params=RELEASES, ids=lambda release: release.name)
 def release(request: pytest.FixtureRequest) -> Path:
-    """Each release in turn."""
+    """Provide each release's folder in turn."""
     found: Path = request.param
     return found
 
 
 def expected(release: Path) -> dict[str, Any]:
-    """Queries with their answers, and the rest in numbers."""
+    """Return the release's expected query results and counts."""
     found: dict[str, Any] = json.loads((release / "expected.json").read_bytes())
     return found
 
 
 def answer(here: lake.Lake, sql: str) -> list[Any]:
-    """The one row that the lake answers."""
+    """Return the single row of a query's result."""
     (row,) = here.query(sql).arrow().to_pylist()
     return list(row.values())
 
 
-def test_a_lake_has_every_row_and_takes_more(release: Path, tmp_path: Path) -> None:
-    """Tables that were changed, widened, merged and partly deleted answer as they did, have no fault, and go on."""
+def test_released_lake_has_every_row_passes_the_doctor_and_accepts_writes(release: Path, tmp_path: Path) -> None:
     place = unpacked(release, "lake", tmp_path)
     with lake.open(place) as here:
         for sql, row in expected(release)["queries"].items():
@@ -70,8 +69,7 @@ def test_a_lake_has_every_row_and_takes_more(release: Path, tmp_path: Path) -> N
         assert found == [count, 1]
 
 
-def test_a_spool_has_every_row_that_waits(release: Path, tmp_path: Path) -> None:
-    """Opened again, it would send the rows that no broker took, and then those that come."""
+def test_released_spool_has_its_backlog_and_accepts_more_rows(release: Path, tmp_path: Path) -> None:
     place, wanted = unpacked(release, "spool", tmp_path) / "pump", expected(release)
     spool = open_spool(place, device="pump", clock=ManualClock(wanted["at_s"] * 1_000_000))
     accepted(spool, batch(rows=3))
@@ -89,8 +87,7 @@ def test_a_spool_has_every_row_that_waits(release: Path, tmp_path: Path) -> None
     assert sum(header.rows for header, _ in messages) == wanted["waiting"] + 3
 
 
-def test_a_log_has_every_record_and_offset(release: Path, tmp_path: Path) -> None:
-    """A consumer goes on where it was, reads all that there is, and then what comes."""
+def test_released_log_has_every_record_and_committed_offset_and_accepts_more(release: Path, tmp_path: Path) -> None:
     place, wanted = TopicPartition("edgewater.batches", 1), expected(release)
     with EmbeddedLog(unpacked(release, "log", tmp_path), tmp_path / "run") as log:
         producer = KafkaProducer(bootstrap_servers=log.bootstrap_servers, acks="all")
@@ -114,8 +111,7 @@ def test_a_log_has_every_record_and_offset(release: Path, tmp_path: Path) -> Non
 
 
 @pytest.mark.long
-def test_a_stack_goes_on(release: Path, tmp_path: Path) -> None:
-    """Lake, log, spool, job and positions together: what waits lands once, nothing comes again, shards move again."""
+def test_released_stack_delivers_its_backlog_once_and_can_move_shards(release: Path, tmp_path: Path) -> None:
     data, wanted = tmp_path / "data", expected(release)
     for kind in ("lake", "log"):
         unpacked(release, kind, data)
@@ -169,8 +165,8 @@ ALARMS = "SELECT count(*), sum(value) FROM alarms"
 LETTERS = "SELECT count(*), min(reason) FROM dead_letters"
 
 
-def test_certificates_hold_and_are_renewed(release: Path, tmp_path: Path) -> None:
-    """An authority knows its device and service, and renews them, all by the clock of the day when they were made."""
+def test_released_ca_recognizes_and_renews_its_certificates(release: Path, tmp_path: Path) -> None:
+    """The test uses the time at which the sample was written, because its certificates expire."""
     place, at_s = unpacked(release, "certificates", tmp_path), expected(release)["at_s"]
     authority = Authority(place / "ca")
     assert [one.name for one in authority.holders(at_s)] == ["pump", "service:bridge"]

@@ -1,4 +1,4 @@
-"""A device that was installed by a release is upgraded to today's code, and back, as its owner would do it."""
+"""Test upgrading a device that a release installed to the current code, and back again."""
 
 from __future__ import annotations
 
@@ -40,9 +40,10 @@ def boiler():
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("commit", RELEASES)
-def test_an_installed_device_is_upgraded_and_goes_back(commit: str, tmp_path: Path) -> None:
-    """The release's launcher starts today's agent and finds by its status that it works; today's `upgrade` then takes
-    the release again. What waited in the spool each time is delivered by the next version, and no row is missing."""
+def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: str, tmp_path: Path) -> None:
+    """The release's launcher starts the current agent and passes its trial. The current `upgrade` then reinstalls the
+    release. Each version delivers the backlog that the previous one left.
+    """
     released = released_program(commit)
     today = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
     (tmp_path / "boiler.py").write_text(FUNCTION)

@@ -1,4 +1,4 @@
-"""A checkout that cannot build the released wheels says why, and which command helps."""
+"""Test the error for a checkout that cannot build the released wheels."""
 
 from __future__ import annotations
 

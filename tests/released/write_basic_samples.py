@@ -1,12 +1,12 @@
 """Write the samples that every release has into the current folder. `add_release.py` runs this with the release's code.
 
-lake          what the rows below became, with changed, widened, deleted, merged and dead rows, and a checkpoint
-log           the embedded log: batches, moved shards, checkpoints of the bridge, a consumer's offsets
-jobs          a job file as the manual has it
-spool         rows of a device that wait for a broker
-replay        files that were sent as far as they went, and one that waits
-certificates  an authority, a device and a service
-expected.json what queries answer, and the rest in numbers
+lake           the rows below, with updates, a widened column, deletes, compaction, dead letters and a checkpoint
+log            the embedded log, with batches, moved shards, bridge checkpoints and a consumer's offsets
+jobs           a job file as shown in the manual
+spool          a device's rows that no broker has received
+replay         a file that was replayed completely, and one whose rows are still spooled
+certificates   a CA, a device and a service
+expected.json  the expected query results and counts
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.released.release_commands import edgewater, query, refusing_broker, r
 
 FUNCTION_ROWS = 40
 CHANGES = 110
-"""As many transactions of one row: more than there are between two checkpoints, and enough files to merge."""
+"""The number of single-row transactions. It exceeds the checkpoint interval and gives enough files to compact."""
 FUNCTIONS = f"""\
 from edge_agent import every
 
@@ -59,18 +59,18 @@ QUERIES = {
     "SELECT count(*), sum(limit_c) FROM boilers": [3, 212.5],
     "SELECT count(*), sum(number)::BIGINT FROM changes": [CHANGES, CHANGES * (CHANGES - 1) // 2],
 }
-"""One row each: what the released version answers itself before the samples are stored."""
+"""Each query with its single result row. The release must return these before the samples are stored."""
 
 
 def answers(table: str) -> None:
-    """Wait until the lake answers what QUERIES say of `table`."""
+    """Wait until the queries on `table` return the rows in QUERIES."""
     for sql, row in QUERIES.items():
         if sql.endswith(f"FROM {table}"):
             wait_for_rows(sql, [row])
 
 
 def stack() -> dict[str, object]:
-    """Devices, bridge, log, workers, a job; shards that move; offsets of somebody else's consumer."""
+    """Run a stack with devices and a job, move shards, and commit the offsets of a third-party consumer."""
     Path("pump.py").write_text(FUNCTIONS)
     Path("jobs").mkdir()
     Path("jobs/alarms.py").write_text(JOB)
@@ -109,7 +109,7 @@ def stack() -> dict[str, object]:
 
 
 def change_the_lake() -> None:
-    """What programs of people do, and what upkeep does of it."""
+    """Run user transactions on the lake, then its maintenance."""
     with lake.open("data") as here:
         with here.transaction() as change:
             change.append("boilers", pa.table({"device": ["a", "b", "c"], "limit_c": [70, 71, 72]}))
@@ -125,7 +125,7 @@ def change_the_lake() -> None:
 
 
 def leave_rows_waiting() -> None:
-    """A device and a replay whose broker refuses them."""
+    """Leave rows in the spools of an agent and of a replay by giving them an unreachable broker."""
     with refusing_broker() as url:
         spool = Path("data/agent/pump")
         agent = ("agent", "run", "pump.py", "--device", "pump", "--dir", spool, "--mqtt", url)
@@ -142,7 +142,7 @@ def leave_rows_waiting() -> None:
 
 
 def certificates() -> None:
-    """An authority; a device that enrolled; a service."""
+    """Create a CA, enroll a device and issue a service's certificate."""
     place = Path("certificates")
     edgewater("ca", "init", "--dir", place / "ca")
     edgewater("ca", "issue", "service:bridge", "--dir", place / "ca", "--out", place / "bridge", "--host", "127.0.0.1")
@@ -152,7 +152,7 @@ def certificates() -> None:
 
 
 def main() -> None:
-    """Leave one folder for each kind of sample in `samples`, and expected.json beside them."""
+    """Write one folder per kind of sample into `samples`, along with expected.json."""
     numbers = stack()
     change_the_lake()
     for sql, row in QUERIES.items():

@@ -46,7 +46,7 @@ def _git(*words: str) -> str:
 
 
 def pages(commit: str) -> Iterator[str]:
-    """The text of each page and example, and of all longer texts in the packages."""
+    """Yield the text of each manual page and example, and each multi-line string in the packages."""
     for name in _git("ls-tree", "-r", "--name-only", "--full-tree", commit).splitlines():
         if (name.endswith(".md") and not name.startswith("docs/adr/")) or name.startswith("examples/"):
             yield _git("show", f"{commit}:{name}")
@@ -57,7 +57,7 @@ def pages(commit: str) -> Iterator[str]:
 
 
 def imports_in(text: str) -> Iterator[str]:
-    """`module name` of each import, `module` alone of whole ones."""
+    """Yield `module name` for each `from` import in `text`, and `module` for each plain import."""
     for match in _IMPORT.finditer(text):
         try:
             (found,) = ast.parse(re.sub(r" {3,}\S.*$", "", match[1])).body
@@ -71,9 +71,9 @@ def imports_in(text: str) -> Iterator[str]:
 
 
 def commands_in(text: str) -> Iterator[str]:
-    """What follows `edgewater` in each command line that a person could type."""
+    """Yield the arguments of each complete `edgewater` command line in `text`."""
     for match in _COMMAND.finditer(text):
-        # Explanations stand behind more than one space.
+        # Text after two or more spaces is an explanation.
         line = re.sub(r" {2,}.*$", "", match[1].replace("\\\n", " ").strip()).rstrip(".,;:")
         if _SYNOPSIS.search(line):
             continue
@@ -82,7 +82,7 @@ def commands_in(text: str) -> Iterator[str]:
         try:
             words = list(lexer)
         except ValueError:
-            continue  # a quotation that goes on in the next line
+            continue  # The quoted string continues on the next line.
         ends = [number for number, word in enumerate(words) if word in {"|", "<", ">", ">>", "&", "&&", ";", "#"}]
         words = words[: ends[0]] if ends else words
         if not any(map(_PLACEHOLDER.fullmatch, words)):

@@ -1,4 +1,4 @@
-"""`edgewater functions`: new files that run and whose tests pass, checks with file and line."""
+"""Test `edgewater functions new` and `edgewater functions check`."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from tests.kit.wait import DEADLINE_S
 
 @pytest.fixture(autouse=True)
 def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Each test in a folder of its own."""
+    """Run each test in its own working directory."""
     monkeypatch.chdir(tmp_path)
     return tmp_path
 
 
 def failed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
-    """The one line of an error."""
+    """Run a command that must fail, and return its one-line error."""
     assert main(["functions", *arguments]) == 1
     error = capsys.readouterr().err
     assert error.startswith("edgewater: ")
@@ -31,8 +31,9 @@ def failed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
 
 class TestNew:
     @pytest.mark.slow
-    def test_what_it_writes_passes_its_own_test(self, here: Path, capsys: pytest.CaptureFixture[str]) -> None:
-        """The function file is one, and pytest passes on the test beside it."""
+    def test_generated_function_file_passes_its_generated_test(
+        self, here: Path, capsys: pytest.CaptureFixture[str]
+    ) -> None:
         assert main(["functions", "new", "green_house"]) == 0
         assert "wrote test_green_house.py" in capsys.readouterr().out
         root = Path(functions.__file__).parents[1]
@@ -48,15 +49,15 @@ class TestNew:
         assert listed[1].split() == ["green_house", "@every(10)", "->", "stream", "readings"]
         assert len(listed) == 4
 
-    def test_it_goes_where_it_is_told(self, here: Path) -> None:
-        """--dir names a folder that exists."""
+    def test_dir_option_selects_the_output_folder(self, here: Path) -> None:
         (here / "sub").mkdir()
         assert main(["functions", "new", "a", "--dir", "sub"]) == 0
         assert sorted(path.name for path in (here / "sub").iterdir()) == ["a.py", "test_a.py"]
 
     @pytest.mark.parametrize("existing", ["a.py", "test_a.py"])
-    def test_nothing_is_overwritten(self, here: Path, existing: str, capsys: pytest.CaptureFixture[str]) -> None:
-        """When one of both is there, neither is written."""
+    def test_neither_file_is_written_if_one_exists(
+        self, here: Path, existing: str, capsys: pytest.CaptureFixture[str]
+    ) -> None:
         (here / existing).write_text("mine")
         assert "not overwritten" in failed(capsys, "new", "a")
         assert [path.name for path in here.iterdir()] == [existing]
@@ -65,13 +66,13 @@ class TestNew:
     @pytest.mark.parametrize(
         "name", ["", "a b", "a-b", "../a", "1a", "class", "json", "edge_agent", "test_a", "x" * 65, "ä"]
     )
-    def test_names_that_no_module_can_have(self, here: Path, name: str, capsys: pytest.CaptureFixture[str]) -> None:
-        """Also those that would hide a module of others."""
+    def test_invalid_or_shadowing_module_name_is_rejected(
+        self, here: Path, name: str, capsys: pytest.CaptureFixture[str]
+    ) -> None:
         assert repr(name)[:20] in failed(capsys, "new", name)
         assert list(here.iterdir()) == []
 
-    def test_a_folder_that_is_not_there(self, capsys: pytest.CaptureFixture[str]) -> None:
-        """It is not made."""
+    def test_missing_folder_is_an_error(self, capsys: pytest.CaptureFixture[str]) -> None:
         assert "folder nowhere does not exist" in failed(capsys, "new", "a", "--dir", "nowhere")
 
 
@@ -92,15 +93,13 @@ class TestCheck:
             ("x = '\0'\n", "bad.py"),
         ],
     )
-    def test_what_is_wrong_has_its_place(
+    def test_load_error_is_reported_with_file_and_line(
         self, here: Path, text: str, says: str, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        """One line with file and line, status 1."""
         (here / "bad.py").write_text(text)
         assert says in failed(capsys, "check", "bad.py")
 
-    def test_files_that_are_none(self, here: Path, capsys: pytest.CaptureFixture[str]) -> None:
-        """Missing, a folder, bytes that are no text."""
+    def test_missing_or_unreadable_file_is_an_error(self, here: Path, capsys: pytest.CaptureFixture[str]) -> None:
         (here / "raw.py").write_bytes(b"\xff\xfe\x00")
         (here / "boiler.py").touch()
         assert "does not exist; did you mean boiler.py?" in failed(capsys, "check", "boler.py")
@@ -109,8 +108,7 @@ class TestCheck:
         assert "Is a directory" in failed(capsys, "check", ".")
         assert "raw.py" in failed(capsys, "check", "raw.py")
 
-    def test_no_function_is_called(self, here: Path, capsys: pytest.CaptureFixture[str]) -> None:
-        """The file is run, its functions are not; what it prints is no answer."""
+    def test_functions_are_listed_without_being_called(self, here: Path, capsys: pytest.CaptureFixture[str]) -> None:
         (here / "quiet.py").write_text(
             "from edge_agent import every, on_stream, on_topic\nprint('loading')\n"
             "@every(0.001, stream='s')\ndef f(): open('called', 'w')\n"
@@ -127,10 +125,9 @@ class TestCheck:
         ]
         assert not (here / "called").exists()
 
-    def test_a_file_that_takes_too_long(
+    def test_file_that_loads_too_slowly_times_out(
         self, here: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        """It is ended, and the error says so."""
         monkeypatch.setattr(functions, "CHECK_TIMEOUT_S", 0.5)
         (here / "slow.py").write_text("import time\ntime.sleep(3600)\n")
         assert "takes more than 0.5 s to load" in failed(capsys, "check", "slow.py")

@@ -1,4 +1,4 @@
-"""`edgewater import`: what it says before anything is written, and whom it asks."""
+"""Test the preview, the prompts and the errors of `edgewater import`."""
 
 from __future__ import annotations
 
@@ -21,8 +21,9 @@ from tests.kit.wait import DEADLINE_S
 AMBIGUOUS = "date;level\n" + "".join(f"0{day}/04/2024 08:00;{day}\n" for day in range(1, 6))
 
 
-def test_preview_says_the_same_as_a_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The command it prints gives the same preview, and nothing is written."""
+def test_preview_prints_an_equivalent_command_and_writes_nothing(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = tmp_path / "boiler room.csv"
     path.write_text("Datum;Temperatur (°C)\n" + "".join(f"{day}.03.2024 08:00;21,5\n" for day in range(10, 20)))
     assert main(["import", str(path), "--preview"]) == 0
@@ -37,10 +38,9 @@ def test_preview_says_the_same_as_a_command(tmp_path: Path, capsys: pytest.Captu
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_a_question_without_a_terminal_is_refused_with_its_answers(
+def test_ambiguous_file_without_a_terminal_fails_with_the_options_and_others_are_read(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The other file is read all the same."""
     (tmp_path / "a.csv").write_text(AMBIGUOUS)
     (tmp_path / "b.csv").write_text(AMBIGUOUS.replace("/04/", "/14/"))
     assert main(["import", str(tmp_path), "--preview"]) == 1
@@ -52,8 +52,7 @@ def test_a_question_without_a_terminal_is_refused_with_its_answers(
     assert main(["import", str(tmp_path / "a.csv"), "--date-order", "dmy", "--preview"]) == 0
 
 
-def test_a_terminal_is_asked_once_for_files_of_one_kind(tmp_path: Path) -> None:
-    """The answer holds for the second file, and is said."""
+def test_same_question_is_asked_once_for_several_files(tmp_path: Path) -> None:
     for name in ("a.csv", "b.csv"):
         (tmp_path / name).write_text(AMBIGUOUS)
     ours, theirs = pty.openpty()
@@ -70,8 +69,7 @@ def test_a_terminal_is_asked_once_for_files_of_one_kind(tmp_path: Path) -> None:
     assert "b.csv: --date-order dmy, as before" in said
 
 
-def test_an_answer_that_has_to_be_filled_in_is_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Numbers that are no answer and empty lines are asked again; the end of the input ends it."""
+def test_prompt_repeats_until_it_gets_a_valid_answer_and_fails_at_end_of_input(monkeypatch: pytest.MonkeyPatch) -> None:
     answers = (
         Answer(option="--zone UTC", field="zone", value="UTC", meaning=""),
         Answer(option="--zone", field="zone", meaning="another one"),
@@ -86,10 +84,9 @@ def test_an_answer_that_has_to_be_filled_in_is_asked_for(monkeypatch: pytest.Mon
             _asked(question)
 
 
-def test_without_a_stack_it_says_how_to_start_one(
+def test_import_without_a_stack_suggests_up_and_creates_no_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """And leaves no folder behind."""
     monkeypatch.chdir(tmp_path)
     Path("a.csv").write_text("time,level\n2024-03-13 08:00,1\n2024-03-13 08:01,2\n")
     assert main(["import", "a.csv"]) == 1

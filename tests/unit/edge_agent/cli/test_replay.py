@@ -1,4 +1,4 @@
-"""The command line of a replay: mistakes are one message each, and the display suits where it is shown."""
+"""Test `edgewater agent replay`: its errors, throttling, progress display and file formats."""
 
 from __future__ import annotations
 
@@ -40,14 +40,13 @@ from tests.kit.spooled import accepted, open_spool
         (["--time", "t", "--device", "x", "--config", "none.toml"], "none.toml does not exist"),
     ],
 )
-def test_a_mistake_is_one_message(
+def test_invalid_option_gives_one_message_without_traceback_or_password(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     options: list[str],
     part: str,
 ) -> None:
-    """Status 1, the value and the next step on standard error, no traceback, and no password."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     Path("data.csv").write_text("t,a\n1,2\n")
@@ -58,8 +57,7 @@ def test_a_mistake_is_one_message(
     assert "secret" not in text
 
 
-def test_positions_are_in_the_state_folder(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """XDG_STATE_HOME, when it is absolute as the standard asks; ~/.local/state otherwise."""
+def test_state_directory_uses_xdg_state_home_only_if_absolute(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     assert state_directory() == tmp_path / "edgewater" / "replay"
     monkeypatch.setenv("HOME", "/somewhere")
@@ -68,8 +66,7 @@ def test_positions_are_in_the_state_folder(monkeypatch: pytest.MonkeyPatch, tmp_
         assert state_directory() == Path("/somewhere/.local/state/edgewater/replay")
 
 
-def test_a_pace() -> None:
-    """A row is due so long after the first as their times are apart, divided by the speed; earlier times at once."""
+def test_throttle_divides_time_differences_by_the_speed() -> None:
     clock = ManualClock()
     pace = Pace(10.0, clock)
     now_s = clock.monotonic_s()
@@ -81,15 +78,13 @@ def test_a_pace() -> None:
 
 
 class Terminal(io.StringIO):
-    """Text that says it is a terminal."""
+    """A text stream that claims to be a terminal."""
 
     def isatty(self) -> bool:
-        """It is."""
         return True
 
 
-def test_the_display_on_a_terminal_and_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A bar that draws itself anew; a line every few seconds in a file or on a dumb terminal."""
+def test_progress_is_a_bar_on_a_terminal_and_periodic_lines_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = ManualClock()
     for kind, term, bar in ((Terminal, "xterm", True), (Terminal, "dumb", False), (io.StringIO, "xterm", False)):
         monkeypatch.setenv("TERM", term)
@@ -111,8 +106,7 @@ def test_the_display_on_a_terminal_and_elsewhere(monkeypatch: pytest.MonkeyPatch
             assert "data.csv:  30%, 300 rows, 100 rows/s, 7 s left, 3 batches pending" in text
 
 
-def test_unreadable_rows_are_printed_up_to_a_bound() -> None:
-    """The first are named, one line says that there are more, all are counted."""
+def test_only_the_first_unreadable_rows_are_printed_but_all_are_counted() -> None:
     stream = io.StringIO()
     progress = Progress("data.csv", 1, ManualClock(), stream)
     for number in range(100):
@@ -121,8 +115,7 @@ def test_unreadable_rows_are_printed_up_to_a_bound() -> None:
     assert len(stream.getvalue().splitlines()) == UNREADABLE_SHOWN + 1
 
 
-def test_a_unit_of_many_columns_is_several_batches(tmp_path: Path) -> None:
-    """A row with more readings than a batch may have is split, and fits the wire."""
+def test_row_with_more_readings_than_a_batch_holds_is_split(tmp_path: Path) -> None:
     names = [f"c{number}" for number in range(READINGS_MAX + 10)]
     gathering = Gathering(names)
     assert not gathering
@@ -139,8 +132,7 @@ def test_a_unit_of_many_columns_is_several_batches(tmp_path: Path) -> None:
     spool.close()
 
 
-def test_a_unit_is_full_by_readings_and_by_dead_letters() -> None:
-    """Bounds on what is in memory."""
+def test_batcher_is_full_at_the_limit_of_readings_or_dead_letters() -> None:
     gathering = Gathering(["a"])
     for number in range(READINGS_FULL):
         assert not gathering.full
@@ -158,8 +150,7 @@ def test_a_unit_is_full_by_readings_and_by_dead_letters() -> None:
 
 
 @pytest.mark.parametrize("name", ["data.csv", "data.jsonl", "data.parquet"])
-def test_every_format_gives_the_same(tmp_path: Path, name: str) -> None:
-    """One table as CSV, JSON lines and Parquet is the same readings and the same dead letter."""
+def test_csv_json_lines_and_parquet_give_the_same_readings_and_dead_letter(tmp_path: Path, name: str) -> None:
     site = Site(tmp_path, name)
     if name.endswith("csv"):
         site.file.write_text("t,a,b\n2024-01-31T12:00:00,1,2.5\n2024-01-31T12:00:00,,3\n,4,4\n")
@@ -184,8 +175,9 @@ def test_every_format_gives_the_same(tmp_path: Path, name: str) -> None:
     assert site.run(again=True).rows == 2
 
 
-def test_names_from_a_file_do_no_harm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A file's name that is not UTF-8 is escaped in dead letters; control characters in columns too, on a terminal."""
+def test_non_utf8_file_name_and_control_characters_are_escaped(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     site = Site(tmp_path, os.fsdecode(b"d\xe4ta.csv"))
     site.file.write_text("t,a,\x1b[2J\n1,2,3\nbad,4,4\n")
     assert site.run().dead_letters == 1
@@ -194,8 +186,9 @@ def test_names_from_a_file_do_no_harm(tmp_path: Path, capsys: pytest.CaptureFixt
     assert {name for _, _, name, _ in site.readings()} == {"a", "\x1b[2J"}
 
 
-def test_a_pace_sends_what_is_due(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With --speed rows go in units as they become due, each with the position before the next row."""
+def test_throttled_replay_sends_each_row_once_as_it_becomes_due(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     site = Site(tmp_path)
     site.file.write_text("t,a\n" + "".join(f"{number},{number}\n" for number in range(10)))
     monkeypatch.setattr("edge_agent.file_import.device_senders._POLL_S", 0.0)
@@ -212,8 +205,8 @@ def test_a_pace_sends_what_is_due(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert site.run(speed=1.0).found_sent
 
 
-def test_a_file_that_has_grown_is_gone_on_with_in_the_same_columns(tmp_path: Path) -> None:
-    """Though what was appended would make another column numeric, of which nothing was sent before."""
+def test_grown_file_keeps_its_original_columns(tmp_path: Path) -> None:
+    """The appended rows would make another column count as numeric, but its earlier values were never sent."""
     site = Site(tmp_path)
     site.file.write_text("t,a,b\n2024-01-31T12:00:00,1,x\n2024-01-31T12:00:01,2,y\n")
     site.run()
@@ -225,6 +218,5 @@ def test_a_file_that_has_grown_is_gone_on_with_in_the_same_columns(tmp_path: Pat
 
 
 @pytest.mark.parametrize("columns", [256, 257, 32_768, 32_769])
-def test_a_file_may_have_more_columns_than_a_byte_counts(columns: int) -> None:
-    """A reading says by a number which column it is of."""
+def test_batcher_accepts_more_columns_than_fit_into_one_byte(columns: int) -> None:
     assert not Gathering([f"c{number}" for number in range(columns)])

@@ -1,4 +1,4 @@
-"""Files go through the store into devices' spools, each row once, whenever the import dies."""
+"""Test that an import delivers each row to its device's spool exactly once, even if it crashes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ HEADER = "time,room,temp,level\n"
 
 
 class Site:
-    """A folder that remembers, and runs of the import into it."""
+    """An import state folder, and imports that run against it."""
 
     def __init__(self, folder: Path) -> None:
         self.state = folder / "import"
@@ -41,7 +41,7 @@ class Site:
         self.expires_us: dict[str, int] = {}
 
     def run(self, path: Path, *, die_at: int = 0, die_after: bool = False, **wanted: Any) -> tuple[Imported, Tally]:
-        """One run of the command; it dies at the `die_at`th unit that a spool takes."""
+        """Run one import. It crashes when a spool accepts chunk number `die_at`."""
         lanes = DirectLanes(self.state / "devices", AgentSettings(ledger=True), 30.0, self.clock)
         lanes.die_at, lanes.die_after = die_at, die_after
         self.clock.advance(1.0)
@@ -59,11 +59,11 @@ class Site:
         return file, tally
 
     def readings(self) -> list[Reading]:
-        """Everything that spools accepted, device by device, in order."""
+        """Return all readings that the spools accepted, in order for each device."""
         return [found for message in self._messages() for found in readings_of(message)]
 
     def streams(self) -> Counter[str]:
-        """Rows by stream."""
+        """Return the number of accepted rows in each stream."""
         found: Counter[str] = Counter()
         for message in self._messages():
             header, _ = columns_of(message)
@@ -76,27 +76,25 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Site:
-    """A folder that nothing was imported into."""
     return Site(tmp_path)
 
 
 def line(at: int, room: str = "cellar") -> str:
-    """Row `at` of a file."""
+    """Return the text of row `at` of the test file."""
     return f"2024-03-13 {at // 60:02}:{at % 60:02},{room},{at / 4},{at % 7}\n"
 
 
 def ts_us(at: int) -> int:
-    """Its time."""
+    """Return the timestamp of a row of the test file."""
     return 1_710_288_000_000_000 + at * 60_000_000
 
 
 def of(at: int, device: str) -> list[Reading]:
-    """Its readings."""
+    """Return the readings of a row of the test file."""
     return [(device, ts_us(at), "temp", at / 4), (device, ts_us(at), "level", float(at % 7))]
 
 
-def test_the_same_file_again_sends_nothing_and_one_that_has_grown_only_its_new_rows(site: Site, tmp_path: Path) -> None:
-    """Known by what it begins with."""
+def test_reimport_sends_nothing_for_the_same_file_and_only_new_rows_for_a_grown_one(site: Site, tmp_path: Path) -> None:
     path = tmp_path / "house.csv"
     path.write_text(HEADER + "".join(map(line, range(20))))
     assert site.run(path, options=Options(columns=("temp", "level")))[1].rows == 20
@@ -144,15 +142,15 @@ def test_spreadsheet_or_parquet_file_imported_after_another_again_and_grown_send
 
 
 @pytest.mark.parametrize("suffix", [".csv", ".xlsx", ".parquet"])
-def test_marks_of_a_file_equal_the_final_marks_of_its_shorter_versions(tmp_path: Path, suffix: str) -> None:
+def test_prefix_fingerprints_equal_the_fingerprints_of_shorter_versions(tmp_path: Path, suffix: str) -> None:
     path = tmp_path / f"house{suffix}"
     final = [marks_of(write_table(path, range(count)), [])[-1] for count in (1, 2, 7)]
     start, *marks = marks_of(path, [0, *(mark.extent for mark in final), 10**9])
     assert (start.extent, marks) == (0, final)
 
 
-def test_a_renamed_or_packed_file_is_the_same_and_a_copy_is_another_device(site: Site, tmp_path: Path) -> None:
-    """Two sensors may have written the same."""
+def test_renamed_or_compressed_file_is_recognized_but_a_copy_is_another_device(site: Site, tmp_path: Path) -> None:
+    """Two sensors may have recorded identical data."""
     path = tmp_path / "house.csv"
     path.write_text(HEADER + "".join(map(line, range(9))))
     site.run(path)
@@ -166,8 +164,7 @@ def test_a_renamed_or_packed_file_is_the_same_and_a_copy_is_another_device(site:
     assert site.streams()["readings"] == 2 * 9 * 2
 
 
-def test_readings_that_will_not_be_kept_are_told_by_their_table(site: Site, tmp_path: Path) -> None:
-    """Texts have a table and a retention of their own."""
+def test_readings_older_than_the_retention_are_counted_per_table(site: Site, tmp_path: Path) -> None:
     path = tmp_path / "house.csv"
     path.write_text("time,temp,state\n" + "".join(f"2024-03-13 00:{at:02},{at / 4},day {at}\n" for at in range(9)))
     site.expires_us = {"readings": ts_us(4)}
@@ -177,8 +174,7 @@ def test_readings_that_will_not_be_kept_are_told_by_their_table(site: Site, tmp_
     assert "4 of them are older than 30 days and will be deleted from the table readings" in told
 
 
-def test_again_takes_a_finished_file_once_more(site: Site, tmp_path: Path) -> None:
-    """A run that died is finished first, or its rows would come twice."""
+def test_again_reimports_a_finished_file_but_resumes_an_unfinished_one(site: Site, tmp_path: Path) -> None:
     path = tmp_path / "house.csv"
     path.write_text(HEADER + "".join(map(line, range(9))))
     with pytest.raises(Died):
@@ -189,8 +185,7 @@ def test_again_takes_a_finished_file_once_more(site: Site, tmp_path: Path) -> No
     assert site.streams()["readings"] == 2 * 9 * 2
 
 
-def test_another_reading_of_a_file_is_another_import(site: Site, tmp_path: Path) -> None:
-    """What the options say counts, not how."""
+def test_options_start_a_new_import_only_if_they_change_how_the_file_is_read(site: Site, tmp_path: Path) -> None:
     path = tmp_path / "house.csv"
     path.write_text(HEADER + "".join(map(line, range(9))))
     site.run(path)
@@ -198,8 +193,7 @@ def test_another_reading_of_a_file_is_another_import(site: Site, tmp_path: Path)
     assert site.run(path, options=Options(timezone="Europe/Berlin"))[1].rows == 9
 
 
-def test_devices_whose_names_would_become_one_stay_two(tmp_path: Path) -> None:
-    """Files call devices what they like."""
+def test_names_that_map_to_the_same_device_get_distinct_devices(tmp_path: Path) -> None:
     store = Store(tmp_path)
     names = ["Living Room", "Living-Room", "living room", "x" * 200, "x" * 201]
     devices = [store.device_of(name) for name in names]
@@ -210,16 +204,14 @@ def test_devices_whose_names_would_become_one_stay_two(tmp_path: Path) -> None:
     store.close()
 
 
-def test_one_import_at_a_time(tmp_path: Path) -> None:
-    """The second says so."""
+def test_second_concurrent_import_is_rejected(tmp_path: Path) -> None:
     store = Store(tmp_path)
     with pytest.raises(StopError, match="another import is running"):
         Store(tmp_path)
     store.close()
 
 
-def test_texts_and_what_cannot_be_read_arrive_too(site: Site, tmp_path: Path) -> None:
-    """One cell costs no other."""
+def test_text_readings_and_dead_letters_are_sent_with_the_numbers(site: Site, tmp_path: Path) -> None:
     path = tmp_path / "valve.csv"
     path.write_text(
         "time,state,level\n" + "2024-03-13 08:00,idle,1\n" * 8 + "yesterday,idle,2\n2024-03-13 08:02,open,3\n"
@@ -231,10 +223,10 @@ def test_texts_and_what_cannot_be_read_arrive_too(site: Site, tmp_path: Path) ->
 
 @pytest.mark.long
 @pytest.mark.parametrize("rooms", [1, 5])
-def test_whenever_it_dies_each_row_arrives_once(
+def test_each_row_arrives_once_despite_crashes_around_every_commit(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, rooms: int
 ) -> None:
-    """Deaths around each kind of commit, the file growing meanwhile; more devices than connections."""
+    """The file also grows between the crashes, and it has more devices than there are connections."""
     monkeypatch.setattr("edge_agent.file_import.import_run.UNIT_ROWS", 7)
     monkeypatch.setattr("edge_agent.file_import.import_run.LANES_MAX", 2)
     generator = random.Random(seed)
@@ -267,8 +259,7 @@ def test_whenever_it_dies_each_row_arrives_once(
     assert Counter(site.readings()) == Counter(expected)
 
 
-def test_the_progress_bar_is_taken_away(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is printed next begins a line."""
+def test_progress_bar_is_erased_before_further_output(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TERM", "xterm")
     stream = io.StringIO()
     monkeypatch.setattr(stream, "isatty", lambda: True)
@@ -281,8 +272,7 @@ def test_the_progress_bar_is_taken_away(site: Site, monkeypatch: pytest.MonkeyPa
     importing.close()
 
 
-def test_only_a_lane_that_waits_can_stand_still(site: Site) -> None:
-    """After the time allowed without progress it is an error, which names the broker."""
+def test_progress_timeout_applies_only_with_a_backlog_and_names_the_broker(site: Site) -> None:
     lanes = DirectLanes(site.state, AgentSettings(), 30.0, site.clock)
     lane = lanes.open("pump")
     for drained, seconds in ((True, 31.0), (False, 29.0)):

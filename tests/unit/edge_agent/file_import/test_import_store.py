@@ -1,4 +1,4 @@
-"""What an import remembers of its files."""
+"""Test the transactions of the import store."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ def _interrupted(store: Store) -> None:
         raise KeyboardInterrupt
 
 
-def test_a_change_that_fails_leaves_nothing_and_is_in_nobodys_way(tmp_path: Path) -> None:
-    """The next one is kept."""
+def test_interrupted_transaction_is_rolled_back_and_the_next_one_commits(tmp_path: Path) -> None:
     with closing(Store(tmp_path)) as store:
         with pytest.raises(KeyboardInterrupt):
             _interrupted(store)

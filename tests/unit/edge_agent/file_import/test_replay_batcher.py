@@ -1,4 +1,4 @@
-"""Which columns of a replayed file become readings, what a cell is, and when a row cannot be read."""
+"""Test which columns of a replayed file become readings, how cells are parsed, and which rows are rejected."""
 
 from __future__ import annotations
 
@@ -28,23 +28,22 @@ from tests.kit.replay_files import opened, reasons, values
         ("on", 1.0),
     ],
 )
-def test_cells_that_are_numbers_or_empty(tmp_path: Path, cell: str, value: float | None) -> None:
-    """Text and numbers as float64; an empty cell and NaN are no reading."""
+def test_numeric_cell_becomes_a_float_and_empty_or_nan_is_skipped(
+    tmp_path: Path, cell: str, value: float | None
+) -> None:
     file, _ = opened(tmp_path, f"t,a\n1,7\n2,7\n3,{cell}\n")
     assert values(file)[-1] == (4, 3, [value])
 
 
 @pytest.mark.parametrize("cell", ["abc", "1_000", "0x10", "9007199254740993", "1e999", "1" * 400])
-def test_cells_that_are_no_numbers(tmp_path: Path, cell: str) -> None:
-    """Nothing is guessed, and no integer loses digits without a word: the row is unreadable as a whole."""
+def test_non_numeric_or_inexact_cell_rejects_the_whole_row(tmp_path: Path, cell: str) -> None:
     file, _ = opened(tmp_path, f"t,a,b\n1,7,1\n2,7,1\n3,{cell},1\n")
     assert [line for line, _, _ in values(file)] == [2, 3]
     assert list(reasons(file)) == [4]
     assert reasons(file)[4].startswith("a: ")
 
 
-def test_columns_of_numbers_become_readings(tmp_path: Path) -> None:
-    """At least half of the cells that are not empty have to be numbers; empty and nameless columns are left out."""
+def test_named_columns_that_are_at_least_half_numeric_become_readings(tmp_path: Path) -> None:
     text = "t,room,level,mixed,mostly,empty,\n" + "1,a,1,x,1,,1\n" + "2,b,,y,x,,2\n" + "3,c,3,3,3,,3\n"
 
     def chosen(**options: object) -> list[str]:
@@ -70,21 +69,20 @@ def test_columns_of_numbers_become_readings(tmp_path: Path) -> None:
         ("t," + ",".join(f"{n:0>500}x" for n in range(400)) + "\n1" + ",2" * 400 + "\n", {}, "--columns a,b"),
     ],
 )
-def test_columns_that_are_not_there(tmp_path: Path, text: str, options: dict[str, object], part: str) -> None:
-    """A mistake in the names or in the file is one error with the value and what there is."""
+def test_unknown_column_is_an_error_that_lists_the_existing_ones(
+    tmp_path: Path, text: str, options: dict[str, object], part: str
+) -> None:
     with pytest.raises(StopError) as caught:
         opened(tmp_path, text, **options)  # type: ignore[arg-type]  # options of a file
     assert part in str(caught.value)
 
 
-def test_columns_of_one_name_are_told_apart(tmp_path: Path) -> None:
-    """The second a is a 2."""
+def test_duplicate_column_names_get_a_number(tmp_path: Path) -> None:
     _, plan = opened(tmp_path, "t,a,a\n1,2,3\n")
     assert [column.name for column in plan.columns] == ["a", "a 2"]
 
 
-def test_a_device_is_checked(tmp_path: Path) -> None:
-    """A name that may not name a device makes the row unreadable; a number may."""
+def test_row_with_an_invalid_device_name_is_rejected(tmp_path: Path) -> None:
     names = ("17", "", "a/b", "..", "x" * 200)
     file, _ = opened(tmp_path, "t,d,a\n" + "".join(f"1,{name},2\n" for name in names), device_column="d")
     assert [row.device for part in file.parts(9) for row in part.rows] == ["17"]
@@ -92,7 +90,6 @@ def test_a_device_is_checked(tmp_path: Path) -> None:
     assert all("device name" in reason for reason in reasons(file).values())
 
 
-def test_the_text_of_a_dead_letter_is_bounded_and_printable() -> None:
-    """What is no text is escaped, and a long line is cut."""
+def test_dead_letter_text_is_escaped_and_truncated() -> None:
     assert shown("1,\udcff") == "'1,\\udcff'"
     assert len(shown("x" * 10_000)) == DEAD_LETTER_CHARACTERS_MAX

@@ -1,4 +1,4 @@
-"""Files of a replay: rows with their positions, and what is wrong with a row or a file."""
+"""Test how a replay reads rows and positions from a file, and how it reports invalid rows and files."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from edgewater.file_formats import Options, row_readers
 from tests.kit.replay_files import opened, reasons, values, written
 
 
-def test_rows_of_a_csv(tmp_path: Path) -> None:
-    """A byte order mark, CRLF, empty lines and a last line without an end are nothing special."""
+def test_csv_with_bom_crlf_blank_lines_and_no_final_newline_is_read(tmp_path: Path) -> None:
     file, plan = opened(tmp_path, b"\xef\xbb\xbft, a,b\r\n1,2,3\r\n\r\n4,,6")
     assert [column.name for column in plan.columns] == ["a", "b"]
     assert values(file) == [(2, 1, [2, 3]), (4, 4, [None, 6])]
@@ -24,26 +23,22 @@ def test_rows_of_a_csv(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("delimiter", [",", ";", "\t", "|"])
-def test_the_delimiter_is_the_one_that_fits(tmp_path: Path, delimiter: str) -> None:
-    """No option is needed."""
+def test_delimiter_is_detected(tmp_path: Path, delimiter: str) -> None:
     file, _ = opened(tmp_path, delimiter.join("tab") + "\n" + delimiter.join("123") + "\n")
     assert values(file) == [(2, 1, [2, 3])]
 
 
-def test_quoted_cells(tmp_path: Path) -> None:
-    """Delimiters, quotes and line ends in quotes belong to the cell, and the next row's line number is right."""
+def test_quoted_cell_may_contain_delimiters_quotes_and_newlines(tmp_path: Path) -> None:
     file, _ = opened(tmp_path, 't,n,a\n1,"x, ""y""",5\n2,"two\nlines",6\n3,5" pipe,7\n4,"z",8\n', columns=("a",))
     assert values(file) == [(2, 1, [5]), (3, 2, [6]), (5, 3, [7]), (6, 4, [8])]
 
 
-def test_line_separators_of_unicode_end_no_row(tmp_path: Path) -> None:
-    """Only LF, CR LF and CR end a line."""
+def test_unicode_line_separators_do_not_end_a_row(tmp_path: Path) -> None:
     file, _ = opened(tmp_path, 't,n,a\n1,"x\u2028y",5\n2,x\u2028\x0by,6\n"3",\x1cz,7\n', columns=("a",))
     assert values(file) == [(2, 1, [5]), (3, 2, [6]), (4, 3, [7])]
 
 
-def test_a_quote_without_an_end_spoils_its_line_only(tmp_path: Path) -> None:
-    """The rows behind an opened quote are read, whether another quote follows far below or none at all."""
+def test_unclosed_quote_rejects_only_its_own_line(tmp_path: Path) -> None:
     body = "".join(f"{number},{number}\n" for number in range(200))
     for broken in (f't,a\n0,0\n1,"oops\n{body}', f't,a\n0,0\n1,"oops\n{body}7,"8"\n'):
         file, _ = opened(tmp_path, broken)
@@ -51,8 +46,7 @@ def test_a_quote_without_an_end_spoils_its_line_only(tmp_path: Path) -> None:
         assert len(values(file)) >= 200
 
 
-def test_rows_that_cannot_be_read(tmp_path: Path) -> None:
-    """A wrong number of cells, NUL, bytes that are no text, a quote without an end: each its own reason."""
+def test_each_kind_of_malformed_row_is_rejected_with_its_own_reason(tmp_path: Path) -> None:
     body = b"1,2\n" * 20
     file, _ = opened(tmp_path, b"t,a\n" + body + b'1\n1,2,3\n1,\x002\n1,\xff\n1,"a"b\n"1,2\n3,4\n')
     assert [row for row in values(file) if row[0] > 21] == [(28, 3, [4])]
@@ -62,8 +56,9 @@ def test_rows_that_cannot_be_read(tmp_path: Path) -> None:
     assert set(reasons(file)) == set(range(22, 28))
 
 
-def test_a_huge_line_is_passed_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A line over the limit is unreadable, its memory bounded, and the next row has its right number and position."""
+def test_oversized_line_is_rejected_and_later_positions_stay_correct(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(row_readers, "LINE_CHARACTERS_MAX", 100)
     monkeypatch.setattr("edgewater.limits.MIB", 64)
     content = b"t,a\n0,1\n1," + b"9" * 1000 + b"\n2,3\n"
@@ -77,8 +72,7 @@ def test_a_huge_line_is_passed_over(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     ("name", "end"),
     [("data.csv", "\n"), ("data.csv", "\r\n"), ("data.csv", "\r"), ("data.jsonl", "\n"), ("data.jsonl", "\r\n")],
 )
-def test_positions_are_ends_of_lines(tmp_path: Path, name: str, end: str) -> None:
-    """A part of the rows ends where its position says; digests are of the bytes before, and lead back to the line."""
+def test_positions_are_line_ends_with_the_digest_of_the_preceding_bytes(tmp_path: Path, name: str, end: str) -> None:
     if name.endswith("csv"):
         content = 't,a,n\n1,2,\n\n3,4,"four\nfive"\nbad\n6,7,\n'
     else:
@@ -99,8 +93,7 @@ def test_positions_are_ends_of_lines(tmp_path: Path, name: str, end: str) -> Non
         assert all(row.line <= part.line for row in part.rows)
 
 
-def test_a_line_that_grew_after_it_was_sent(tmp_path: Path) -> None:
-    """A file that ended inside a line goes on in it: that is told; a line end that was added is nothing."""
+def test_extended_last_line_is_detected_but_an_added_newline_is_not(tmp_path: Path) -> None:
     file = ReplayFile(str(written(tmp_path, "t,a\n1,2\n3,45\n6,7\n")))
     inside, whole = len("t,a\n1,2\n3,4"), len("t,a\n1,2")
     file.digests([inside, whole])
@@ -108,8 +101,7 @@ def test_a_line_that_grew_after_it_was_sent(tmp_path: Path) -> None:
     assert (file.line_of(whole), file.goes_on(whole)) == (2, False)
 
 
-def test_a_file_that_grows_meanwhile_is_read_up_to_its_old_end(tmp_path: Path) -> None:
-    """What is appended while it is read belongs to the next run."""
+def test_data_appended_during_a_replay_is_left_for_the_next_run(tmp_path: Path) -> None:
     file, _ = opened(tmp_path, "t,a\n1,2\n3,4\n")
     with (tmp_path / "data.csv").open("a") as more:
         more.write("5,6\n")
@@ -117,8 +109,7 @@ def test_a_file_that_grows_meanwhile_is_read_up_to_its_old_end(tmp_path: Path) -
     assert file.position_of(9)[0] == len("t,a\n1,2\n3,4\n")
 
 
-def test_rows_of_json_lines(tmp_path: Path) -> None:
-    """A key that is missing is an empty cell, also when it comes late; true is 1."""
+def test_json_lines_treat_missing_keys_as_empty_and_true_as_one(tmp_path: Path) -> None:
     text = '{"t": 1, "a": 2.5}\n' * 300 + '{"t": 2, "b": true}\n"x"\n{"t": 3\n{"t": 4, "a": "2"}\n'
     file, plan = opened(tmp_path, text, "data.ndjson")
     assert [column.name for column in plan.columns] == ["a", "b"]
@@ -127,8 +118,7 @@ def test_rows_of_json_lines(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_rows_of_parquet(tmp_path: Path) -> None:
-    """Times, numbers and text of a Parquet file; positions are rows, also inside a row group."""
+def test_parquet_positions_are_row_counts(tmp_path: Path) -> None:
     pa = pytest.importorskip("pyarrow")
     pq = pytest.importorskip("pyarrow.parquet")
     table = pa.table(
@@ -163,16 +153,16 @@ def test_rows_of_parquet(tmp_path: Path) -> None:
         ("header.csv", b"t,a\n", "no table"),
     ],
 )
-def test_files_that_cannot_be_replayed(tmp_path: Path, name: str, content: bytes, part: str) -> None:
-    """Each says what is wrong with the file, and what to do."""
+def test_unsupported_file_is_an_error_that_names_the_file_and_the_fix(
+    tmp_path: Path, name: str, content: bytes, part: str
+) -> None:
     with pytest.raises(StopError) as caught:
         opened(tmp_path, content, name)
     assert part in str(caught.value)
     assert name in str(caught.value)
 
 
-def test_what_is_no_file(tmp_path: Path) -> None:
-    """Standard input, a folder, a pipe, a name that does not exist: the nearest name is offered."""
+def test_stdin_folder_pipe_and_missing_file_are_rejected(tmp_path: Path) -> None:
     (tmp_path / "data.csv").write_text("t,a\n1,2\n")
     os.mkfifo(tmp_path / "pipe.csv")
     cases = {
@@ -187,15 +177,13 @@ def test_what_is_no_file(tmp_path: Path) -> None:
             ReplayFile(name if name == "-" else str(tmp_path / name))
 
 
-def test_a_code_page_is_read(tmp_path: Path) -> None:
-    """A Latin-1 file is not sent as a heap of dead letters, and its names keep their letters."""
+def test_latin_1_file_is_decoded(tmp_path: Path) -> None:
     file, plan = opened(tmp_path, "t,Wärme\n1,2\n3,4\n".encode("latin1"))
     assert plan.columns[0].name == "Wärme"
     assert reasons(file) == {}
 
 
-def test_many_records_with_quotes_stay_fast(tmp_path: Path) -> None:
-    """An opened quote looks ahead no farther than its bound."""
+def test_lookahead_after_an_unclosed_quote_is_bounded(tmp_path: Path) -> None:
     file, _ = opened(tmp_path, "t,a\n0,1\n" + '1,"\n' + "2,3\n" * 200 + '4,"\n')
     assert len(values(file)) == 201
     assert sorted(reasons(file)) == [3, 204]

@@ -1,4 +1,4 @@
-"""How a file is found again: by what is in it and the options that change rows, whatever its name."""
+"""Test that a replay recognizes a file by its content and options, whatever its name."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ KEY = options_prefix({"time": "t"})
 
 
 class World:
-    """A spool's properties, and files that are given as digests: the text before each offset is its own digest."""
+    """A fake spool's properties. Files are strings, and the text before an offset serves as its digest."""
 
     def __init__(self) -> None:
         self.properties: dict[str, str] = {}
@@ -32,7 +32,7 @@ class World:
         self._used_us = itertools.count(1)
 
     def open(self, text: str, round: int = 1) -> Position:
-        """The position of a file with this text."""
+        """Return the position in a file with this text."""
         known = decoded(self.properties, "here")
         digests = {offset: text[:offset] for offset in offsets(known.values()) if offset <= len(text)}
         return Position(
@@ -46,7 +46,7 @@ class World:
         return position
 
     def write(self, properties: dict[str, str | None]) -> None:
-        """As the spool does."""
+        """Apply property changes as a spool does."""
         for name, value in properties.items():
             if value is None:
                 del self.properties[name]
@@ -54,8 +54,7 @@ class World:
                 self.properties[name] = value
 
 
-def test_a_file_goes_on_where_it_was() -> None:
-    """Known by its content up to there, also when it has grown; anything else begins at 0."""
+def test_same_or_grown_file_resumes_and_a_changed_one_starts_at_zero() -> None:
     world = World()
     world.send("abcdef", 4)
     assert world.open("abcdef").sent == 4
@@ -67,8 +66,7 @@ def test_a_file_goes_on_where_it_was() -> None:
     assert world.open("abcdefghij").sent == 10
 
 
-def test_an_earlier_end_is_still_known() -> None:
-    """A file that grew was sent at its old length too; one that goes on differently from there keeps both apart."""
+def test_earlier_end_is_recognized_and_a_diverging_file_gets_its_own_record() -> None:
     world = World()
     world.send("abcd", 4)
     world.send("abcdefgh", 8)
@@ -79,8 +77,7 @@ def test_an_earlier_end_is_still_known() -> None:
     assert world.open("abcdXYZ").sent == 7
 
 
-def test_a_round_begins_at_0_for_every_spool() -> None:
-    """After --again a position of an earlier round counts as 0, and what identifies the file stays."""
+def test_position_from_an_earlier_round_counts_as_zero() -> None:
     world = World()
     position = world.send("abcdef", 6)
     world.write(position.begin_round(100))
@@ -91,8 +88,7 @@ def test_a_round_begins_at_0_for_every_spool() -> None:
     assert world.open("abXdef", 2).sent == 0
 
 
-def test_the_longest_unused_file_is_forgotten() -> None:
-    """The number of files remembered is bounded, and so are the earlier ends of one."""
+def test_least_recently_used_file_is_evicted_and_earlier_ends_are_limited() -> None:
     world = World()
     for number in range(REMEMBERED_MAX + 5):
         world.send(f"{number:03d}", 3)
@@ -106,8 +102,7 @@ def test_the_longest_unused_file_is_forgotten() -> None:
     assert len(grown.earlier) == EARLIER_MAX
 
 
-def test_options_that_change_rows_make_other_names() -> None:
-    """The time's column, the zone ... are part of what a file is."""
+def test_options_that_affect_rows_give_different_prefixes() -> None:
     prefixes = {
         options_prefix({"time": "t"}),
         options_prefix({"time": "u"}),
@@ -117,8 +112,8 @@ def test_options_that_change_rows_make_other_names() -> None:
     assert all(prefix.startswith(PREFIX) and len(prefix) == len(PREFIX) + 17 for prefix in prefixes)
 
 
-def test_what_this_version_does_not_know_is_an_error() -> None:
-    """Ignored it would send rows twice."""
+def test_invalid_or_newer_record_is_an_error() -> None:
+    """Ignoring the record would send its rows twice."""
     with pytest.raises(StopError, match="another --dir"):
         decoded({"replay:a:b": "{}"}, "here")
     newer = Remembered(version=2, offset=1, digest="", sent=1, columns=(), used_us=0)

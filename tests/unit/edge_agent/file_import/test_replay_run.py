@@ -1,4 +1,4 @@
-"""Files with rows of many devices."""
+"""Test replays of files with many devices."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from edgewater.errors import StopError
 from tests.kit.replay_world import Site
 
 
-def test_a_file_has_so_many_devices_and_not_one_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those beyond the lanes come with further readings of the file."""
+def test_extra_devices_are_sent_in_later_passes_up_to_the_device_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("edge_agent.file_import.replay_run.LANES_MAX", 2)
     monkeypatch.setattr(replay_run, "DEVICES_MAX", 3)
     for devices in (4, 5):

@@ -1,4 +1,4 @@
-"""What the doctor says of evidence: each trouble is one line that fails, with what fixes it."""
+"""Test that `agent doctor` reports each problem in one finding, with a fix."""
 
 from __future__ import annotations
 
@@ -22,12 +22,11 @@ WELL = Evidence(
 
 
 def statuses(evidence: Evidence) -> dict[str, str]:
-    """Name -> status of those that are not ok."""
+    """Return the status of each check that is not ok."""
     return {finding.check: finding.status for finding in judge(evidence) if finding.status != "ok"}
 
 
-def test_a_device_that_is_well_has_nothing_to_fix() -> None:
-    """Every line is ok, and none names a command."""
+def test_healthy_device_passes_all_checks_without_fixes() -> None:
     findings = list(judge(WELL))
     assert [finding.status for finding in findings] == ["ok"] * len(findings)
     assert {finding.check for finding in findings} == {
@@ -59,8 +58,9 @@ def test_a_device_that_is_well_has_nothing_to_fix() -> None:
         ({"skipped": ("3 batches dropped",)}, {"spool": "warn"}),
     ],
 )
-def test_each_trouble_is_its_own_line(changed: dict[str, Any], expected: dict[str, str]) -> None:
-    """What is wrong is said once, with a command; the other lines stay ok."""
+def test_each_problem_affects_only_its_own_check_and_has_a_fix(
+    changed: dict[str, Any], expected: dict[str, str]
+) -> None:
     evidence = replace(WELL, **changed)
     assert statuses(evidence) == expected
     assert all(finding.fix for finding in judge(evidence) if finding.status != "ok")
@@ -75,8 +75,7 @@ def test_each_trouble_is_its_own_line(changed: dict[str, Any], expected: dict[st
         ({"session": "not authorized"}, "broker"),
     ],
 )
-def test_a_way_that_ends_says_where(changed: dict[str, Any], last: str) -> None:
-    """Of the steps to a broker the first that failed is shown, and none behind it is called well."""
+def test_broker_checks_stop_at_the_first_failed_stage(changed: dict[str, Any], last: str) -> None:
     behind = {"resolving": "connecting", "connecting": "handshake", "handshake": "session", "session": ""}
     (name,) = changed
     while name := behind[name]:
@@ -87,8 +86,7 @@ def test_a_way_that_ends_says_where(changed: dict[str, Any], last: str) -> None:
     assert shown[-1] == last
 
 
-def test_a_bridge_that_was_asked_and_is_silent() -> None:
-    """Without a running agent the doctor's own hello counts."""
+def test_bridge_check_uses_the_doctors_own_hello_when_no_agent_runs() -> None:
     alone = replace(WELL, running=False, running_answered=False)
     assert statuses(replace(alone, brokers=(replace(BROKER, answered=True),))) == {"agent": "fail"}
     assert statuses(replace(alone, brokers=(replace(BROKER, answered=False),)))["bridge"] == "fail"

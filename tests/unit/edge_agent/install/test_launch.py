@@ -1,4 +1,4 @@
-"""The launcher's decision about a version on trial, over every order of starts, ends, verdicts and power cuts."""
+"""Test how the launcher decides an upgrade trial, for every sequence of starts, exits, verdicts and power cuts."""
 
 from __future__ import annotations
 
@@ -16,9 +16,11 @@ TRIAL = {"id": "t", "old": "1", "new": "2", "tries": 0, "state": "trial", "trial
 HAPPENS = ("cut before the try is kept", "cut before the link is switched", "ends", "passes", "times out")
 
 
-def test_every_order_of_events_ends_with_a_version_that_may_run() -> None:
-    """Whatever happens at each of five starts: a version without a pass is started three times at most, one that passed
-    stays, one that timed out does not come back, and the link always names what was decided and kept before."""
+def test_trial_keeps_only_a_passed_version_for_every_sequence_of_events() -> None:
+    """Over five starts, a version without a pass starts at most three times, and one that timed out never returns.
+
+    The link always matches the decision that was stored before it.
+    """
     for story in itertools.product(HAPPENS, repeat=5):
         disk: dict[str, Any] = dict(TRIAL)
         verdict: dict[str, Any] = {"id": "another", "passed": True}
@@ -47,7 +49,7 @@ def test_every_order_of_events_ends_with_a_version_that_may_run() -> None:
 
 @pytest.fixture
 def installed(tmp_path: Path) -> tuple[Path, Path]:
-    """A folder with versions 1 and 2, of which 1 is used, and one for the agent's state."""
+    """Create a program folder with versions 1 (active) and 2, and a state folder."""
     program, state = tmp_path / "program", tmp_path / "state"
     state.mkdir()
     for version in "12":
@@ -57,15 +59,13 @@ def installed(tmp_path: Path) -> tuple[Path, Path]:
 
 
 def used(program: Path) -> str:
-    """Where the link leads."""
+    """Return the version that the `current` link points to."""
     return os.readlink(program / launch.CURRENT)
 
 
-def test_a_cut_at_each_write_of_a_start_leaves_something_to_start(
+def test_power_cut_at_any_write_of_prepare_leaves_a_complete_version_and_counts_the_start(
     installed: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Power goes at the first, second ... rename of `prepare`: the link leads to a whole version, and tries are counted
-    before the version runs."""
     program, state = installed
     write_json(program / launch.TRIAL, TRIAL)
     rename = Path.replace
@@ -90,8 +90,7 @@ def test_a_cut_at_each_write_of_a_start_leaves_something_to_start(
         assert (trial_of(program)["tries"], used(program)) == (kept, version)
 
 
-def test_a_version_that_never_answers_is_left(installed: tuple[Path, Path]) -> None:
-    """After three starts the fourth uses the old version, and says why."""
+def test_version_without_a_verdict_is_rolled_back_after_three_starts(installed: tuple[Path, Path]) -> None:
     program, state = installed
     write_json(program / launch.TRIAL, TRIAL)
     found = []
@@ -102,8 +101,7 @@ def test_a_version_that_never_answers_is_left(installed: tuple[Path, Path]) -> N
     assert trial_of(program)["reason"] == "it ended 3 times before a bridge answered it"
 
 
-def test_what_the_agents_user_writes_cannot_stop_a_start(installed: tuple[Path, Path]) -> None:
-    """A verdict that is nonsense, a folder or of another trial is none; a damaged trial leaves the version in use."""
+def test_invalid_verdict_or_trial_file_does_not_block_a_start(installed: tuple[Path, Path]) -> None:
     program, state = installed
     write_json(program / launch.TRIAL, TRIAL)
     (state / launch.VERDICT).write_text("[1, 2")
@@ -116,31 +114,27 @@ def test_what_the_agents_user_writes_cannot_stop_a_start(installed: tuple[Path, 
     assert used(program) == "2"
 
 
-def test_a_version_that_is_not_there_is_refused(installed: tuple[Path, Path]) -> None:
-    """The link never leads to nothing, nor out of the folder."""
+def test_switching_to_a_missing_or_outside_version_is_rejected(installed: tuple[Path, Path]) -> None:
     for version in ("3", "../1"):
         with pytest.raises(FileNotFoundError):
             switch(installed[0], version)
     assert used(installed[0]) == "1"
 
 
-def test_an_exchange_that_was_cut_off_is_taken_back(installed: tuple[Path, Path]) -> None:
-    """While a version is replaced by the same one, mended, there is a moment without it: the next start ends that."""
+def test_prepare_restores_a_version_whose_replacement_was_interrupted(installed: tuple[Path, Path]) -> None:
     program, state = installed
     (program / "1").rename(program / ".old-1")
     prepare(program, state)
     assert (program / "1" / "bin").is_dir()
 
 
-def test_the_watcher_judges_by_the_status_of_its_own_agent(tmp_path: Path) -> None:
-    """An answer that an earlier process had says nothing about this one."""
+def test_watcher_ignores_the_status_of_another_process(tmp_path: Path) -> None:
     (tmp_path / "agent-a.json").write_text('{"pid": 7, "bridge_answered": true}')
     assert launch.answered(tmp_path, 7)
     assert not launch.answered(tmp_path, 8)
 
 
-def test_only_objects_are_read(tmp_path: Path) -> None:
-    """No file is an empty object; a list is an error that names the file."""
+def test_read_json_returns_empty_for_a_missing_file_and_rejects_a_list(tmp_path: Path) -> None:
     assert read_json(tmp_path / "none.json") == {}
     (tmp_path / "list.json").write_text("[]")
     with pytest.raises(ValueError, match=r"list\.json"):

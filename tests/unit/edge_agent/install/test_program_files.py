@@ -1,4 +1,4 @@
-"""A version of the agent beside the others."""
+"""Test installing a version of the agent next to the others."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ import pytest
 from edge_agent.install import program_files
 
 
-def test_a_version_has_all_its_files_before_it_has_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All are on the disk by then, readable by everybody; the version that was there is replaced."""
+def test_version_is_complete_synced_and_readable_before_it_is_renamed_into_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     source = tmp_path / "source"
     source.write_text("x = 1")
     given = SimpleNamespace(version="9", files=lambda part: [(f"{part}/x.py", source)])

@@ -1,4 +1,4 @@
-"""Plans of installing and removing: what is asked for is checked first, what a person wrote or holds is kept."""
+"""Test installing, bundling and uninstalling the agent, including that the user's settings and unsent rows are kept."""
 
 from __future__ import annotations
 
@@ -34,20 +34,19 @@ PLATFORM = {"armv7l": "armv7"}.get(open_bundle.machine(), open_bundle.machine())
 
 @pytest.fixture
 def layout(tmp_path: Path) -> Layout:
-    """Of a user with an empty home."""
+    """Return the per-user layout in an empty home folder."""
     return user_layout({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path / "run")}, os.getuid())
 
 
 @pytest.fixture
 def wanted(layout: Layout) -> Wanted:
-    """The least that one has to say."""
+    """Return the minimal installation options."""
     return Wanted(device="pump-7", mqtt="mqtt://10.0.0.5", spool=layout.spool, python=Path("/usr/bin/python3"))
 
 
-def test_a_dry_run_does_nothing(
+def test_dry_run_prints_the_steps_and_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Each step is told, in order; the folder stays empty."""
     root = tmp_path / "root"
     options = ["--device", "pump-7", "--mqtt", "mqtts://broker", "--token", "abc", "--root", str(root), "--dry-run"]
     assert main(["agent", "install", *options]) == 0
@@ -70,17 +69,17 @@ def test_a_dry_run_does_nothing(
         ({"functions": (Path("/nowhere.py"),)}, "nowhere.py"),
     ],
 )
-def test_what_cannot_work_is_refused_before_the_first_step(
+def test_invalid_options_are_rejected_before_the_first_step(
     wanted: Wanted, layout: Layout, changed: dict[str, object], says: str
 ) -> None:
-    """With the value and the next step."""
     check(wanted, layout)
     with pytest.raises(StopError, match=says):
         check(replace(wanted, **changed), layout)  # type: ignore[arg-type]  # one wrong field at a time
 
 
-def test_the_settings_are_what_the_agent_reads(wanted: Wanted, layout: Layout, tmp_path: Path) -> None:
-    """The file loads, gathers writes to flash, and an odd password in a URL survives."""
+def test_generated_settings_load_with_flash_intervals_and_special_characters_in_the_url(
+    wanted: Wanted, layout: Layout, tmp_path: Path
+) -> None:
     odd = replace(wanted, mqtt='mqtt://user:p"\\ä@10.0.0.5')
     (tmp_path / "agent.toml").write_text(settings_text(odd, layout))
     found = load(AgentSettings, "agent", file=tmp_path / "agent.toml", environment={})
@@ -111,8 +110,7 @@ def test_upgrade_accepts_no_rollback_and_its_former_name(flags: list[str], expec
     assert command_parser("agent").parse_args(["upgrade", *flags]).no_rollback is expected
 
 
-def test_what_a_person_wrote_is_kept(wanted: Wanted, layout: Layout) -> None:
-    """Installed again for the same device and brokers, the file stays; for others it is kept beside the new one."""
+def test_reinstall_keeps_matching_settings_and_backs_up_different_ones(wanted: Wanted, layout: Layout) -> None:
     install._write_settings(wanted, layout, None)
     edited = layout.settings.read_text() + "batch_rows = 7\n"
     layout.settings.write_text(edited)
@@ -123,10 +121,9 @@ def test_what_a_person_wrote_is_kept(wanted: Wanted, layout: Layout) -> None:
     assert layout.settings.with_name("agent.toml.before").read_text() == edited
 
 
-def test_an_installation_that_was_cut_off_is_completed(
+def test_installation_interrupted_after_any_step_is_completed_by_the_next_run(
     wanted: Wanted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After any of its steps the next try ends with the same files as one that was not disturbed."""
 
     def placed(program: Program, folder: Path, _python: Path) -> None:
         (folder / program.version / "bin").mkdir(parents=True, exist_ok=True)
@@ -152,8 +149,7 @@ def test_an_installation_that_was_cut_off_is_completed(
     assert all(files == found[0] for files in found)
 
 
-def test_rows_that_were_not_sent_need_a_yes(tmp_path: Path) -> None:
-    """They are counted; without a terminal or a yes nothing is removed; an agent that runs is found by its spool."""
+def test_uninstall_needs_a_stopped_agent_and_confirmation_to_delete_unsent_rows(tmp_path: Path) -> None:
     spool = open_spool(tmp_path)
     accepted(spool, batch(rows=3), batch(rows=4))
     with pytest.raises(StopError, match="still runs"):
@@ -169,14 +165,13 @@ def test_rows_that_were_not_sent_need_a_yes(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def bundle(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """For a machine and a Python like these."""
+    """Build a bundle for this platform and Python version."""
     return make_bundle(running_program(), PLATFORM, (THIS_PYTHON,), tmp_path_factory.mktemp("bundle"))
 
 
 class TestProgram:
     @pytest.mark.slow
-    def test_a_bundle_is_the_running_program(self, bundle: Path, tmp_path: Path) -> None:
-        """Unpacked it has the same files with the same content, all three distributions."""
+    def test_unpacked_bundle_has_the_files_of_the_running_program(self, bundle: Path, tmp_path: Path) -> None:
         unpacked = tmp_path / "unpacked"
         unpacked.mkdir()
         open_bundle.unpack(bundle, unpacked, THIS_PYTHON)
@@ -187,8 +182,9 @@ class TestProgram:
             assert len(ours) > 5
 
     @pytest.mark.slow
-    def test_each_python_has_its_own_wheels(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """What pip brings for another Python may have the same name as a wheel from here, and other content."""
+    def test_bundle_keeps_same_named_wheels_of_different_pythons_apart(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
 
         name = write_wheel(running_program(), "paho-mqtt", tmp_path).name
 
@@ -205,18 +201,16 @@ class TestProgram:
             assert ("other" in (tmp_path / python / "paho" / "__init__.py").read_text()) == other
 
     @pytest.mark.parametrize(("platform", "named"), [("armv7", True), ("aarch64", False)])
-    def test_wheels_that_no_index_has(
+    def test_missing_wheel_error_suggests_piwheels_only_for_armv7(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, platform: str, named: bool
     ) -> None:
-        """Where 32-bit ones are is said to who needs them."""
         said = subprocess.CompletedProcess((), 1, "", "ERROR: No matching distribution found for msgspec")
         monkeypatch.setattr(bundle_module.subprocess, "run", lambda *_, **__: said)
         with pytest.raises(StopError, match="PIP_EXTRA_INDEX_URL") as caught:
             make_bundle(running_program(), platform, ("3.99",), tmp_path)
         assert ("piwheels.org" in str(caught.value)) is named
 
-    def test_a_bundle_for_others_or_damaged_is_refused(self, bundle: Path, tmp_path: Path) -> None:
-        """With what it is for, and what to do."""
+    def test_damaged_bundle_or_one_for_another_python_is_rejected(self, bundle: Path, tmp_path: Path) -> None:
         with pytest.raises(open_bundle.BundleError, match=r"for Python 3\.\d+, and this is 2\.7"):
             open_bundle.unpack(bundle, tmp_path, "2.7")
         data = bytearray(bundle.read_bytes())
@@ -228,13 +222,11 @@ class TestProgram:
         with pytest.raises(StopError, match="copy it again"), program_to(str(bundle), tmp_path):
             pass
 
-    def test_a_program_without_its_libraries_is_refused(self, tmp_path: Path) -> None:
-        """Before anything is put in place."""
+    def test_program_without_its_dependencies_is_rejected(self, tmp_path: Path) -> None:
         with pytest.raises(StopError, match="msgspec, paho-mqtt missing"):
             Program([part for part in running_program()._parts.values() if part.name == "edgewater"])
 
-    def test_another_python_is_refused(self, tmp_path: Path) -> None:
-        """Compiled libraries fit one version only."""
+    def test_installing_for_another_python_version_is_rejected(self, tmp_path: Path) -> None:
         python = tmp_path / "python3"
         python.write_text("#!/bin/sh\necho 3.99\n")
         python.chmod(0o755)
@@ -242,14 +234,12 @@ class TestProgram:
             place(running_program(), tmp_path / "opt", python)
 
 
-def test_the_doctor_of_no_agent_says_how_to_get_one(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    """Not a traceback, and no half answer."""
+def test_doctor_without_an_installation_suggests_install(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert main(["agent", "doctor", "--root", str(tmp_path)]) == 1
     assert "edgewater agent install" in capsys.readouterr().err
 
 
-def test_a_spool_that_lies_elsewhere_is_removed_with_the_rest(tmp_path: Path) -> None:
-    """What was not to be kept is gone, wherever the settings had put it."""
+def test_uninstall_removes_a_spool_outside_the_state_folder(tmp_path: Path) -> None:
     layout = user_layout({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path / "run")}, os.getuid())
     spool = open_spool(tmp_path / "elsewhere")
     accepted(spool, batch())
@@ -260,8 +250,8 @@ def test_a_spool_that_lies_elsewhere_is_removed_with_the_rest(tmp_path: Path) ->
     assert list((tmp_path / "elsewhere").iterdir()) == []
 
 
-def test_the_program_is_on_the_disk_before_it_takes_its_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else power lost behind an upgrade leaves empty files where the agent was."""
+def test_program_is_synced_before_it_is_renamed_into_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a power cut after an upgrade could leave empty files in place of the agent."""
     order: list[str] = []
     rename = Path.rename
     monkeypatch.setattr(os, "sync", lambda: order.append("sync"))
@@ -270,8 +260,7 @@ def test_the_program_is_on_the_disk_before_it_takes_its_place(tmp_path: Path, mo
     assert order[-2:] == ["sync", "rename"]
 
 
-def test_what_a_killed_installation_half_wrote_is_replaced(tmp_path: Path) -> None:
-    """The next one does not stumble over it."""
+def test_write_file_replaces_a_leftover_temporary_file(tmp_path: Path) -> None:
     (tmp_path / ".agent.toml.new").write_text("dev")
     write_file(tmp_path / "agent.toml", "device = 'pump'", 0o600)
     assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("agent.toml", "device = 'pump'")]

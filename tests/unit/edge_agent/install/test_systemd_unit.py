@@ -1,4 +1,4 @@
-"""The unit is what systemd takes, and keeps the agent apart from the rest of the device."""
+"""Test that the generated systemd unit is valid and sandboxes the agent."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from edge_agent.install.systemd_unit import unit_text
 from tests.kit.required import requires
 
 EXPOSURE_MAX = 2.0
-"""systemd's own measure, 0 to 10; 10 is a service without any limits."""
+"""The limit for systemd's exposure score, which runs from 0 to 10. An unrestricted service scores about 10."""
 SYSTEM = system_layout()
 USER = user_layout({"HOME": "/srv/a home", "XDG_STATE_HOME": "relative"}, 1000)
 
@@ -23,8 +23,8 @@ USER = user_layout({"HOME": "/srv/a home", "XDG_STATE_HOME": "relative"}, 1000)
 @pytest.mark.slow
 @pytest.mark.parametrize("layout", [SYSTEM, USER], ids=["system", "user"])
 @pytest.mark.parametrize("version", [252, 257])
-def test_systemd_finds_nothing_wrong(layout: Layout, version: int, tmp_path: Path) -> None:
-    """`systemd-analyze verify` says nothing, but that an older one does not know the back-off."""
+def test_unit_passes_systemd_analyze_verify(layout: Layout, version: int, tmp_path: Path) -> None:
+    """Warnings about the restart backoff options are ignored, because an older systemd does not know them."""
     requires("systemd-analyze")
     unit = tmp_path / UNIT
     unit.write_text(unit_text(layout, Path("/bin/sh"), Path("/mnt/usb stick/100%"), version))
@@ -43,8 +43,7 @@ def test_systemd_finds_nothing_wrong(layout: Layout, version: int, tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_the_agent_is_kept_apart(tmp_path: Path) -> None:
-    """`systemd-analyze security` rates the system's unit as well protected."""
+def test_system_unit_has_a_low_exposure_score(tmp_path: Path) -> None:
     requires("systemd-analyze")
     unit = tmp_path / UNIT
     unit.write_text(unit_text(SYSTEM, Path("/bin/sh"), SYSTEM.spool, 252))
@@ -60,8 +59,7 @@ def test_the_agent_is_kept_apart(tmp_path: Path) -> None:
     assert float(found[1]) <= EXPOSURE_MAX
 
 
-def test_paths_with_spaces_are_one_word() -> None:
-    """A home with a space in its name, and a % that is no specifier."""
+def test_spaces_and_percent_signs_in_paths_are_escaped() -> None:
     text = unit_text(USER, Path("/bin/python3"), Path("/mnt/100%"), 252)
     line = next(line for line in text.splitlines() if line.startswith("ExecStart="))
     words = shlex.split(line.removeprefix("ExecStart="))
@@ -69,14 +67,12 @@ def test_paths_with_spaces_are_one_word() -> None:
     assert "RequiresMountsFor=/mnt/100%%\n" in text
 
 
-def test_the_spool_may_lie_elsewhere() -> None:
-    """A folder on another disk is waited for, and may be written."""
+def test_external_spool_is_a_required_mount_and_writable() -> None:
     text = unit_text(SYSTEM, Path("/usr/bin/python3"), Path("/mnt/ssd/spool"), 254)
     assert "RequiresMountsFor=/mnt/ssd/spool" in text
     assert "ReadWritePaths=/mnt/ssd/spool" in text
     assert "RestartMaxDelaySec=60" in text
 
 
-def test_the_state_folder_ignores_relative_paths() -> None:
-    """As the XDG specification wants it."""
+def test_user_layout_ignores_a_relative_xdg_state_home() -> None:
     assert USER.state == Path("/srv/a home/.local/state/edgewater")

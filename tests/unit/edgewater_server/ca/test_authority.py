@@ -1,4 +1,4 @@
-"""The authority decides who gets a certificate, with the time as an argument."""
+"""Test enrollment, renewal, revocation and rotation in the CA, with simulated time."""
 
 from __future__ import annotations
 
@@ -18,35 +18,33 @@ from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority, request_for
 
 @pytest.fixture
 def place(tmp_path: Path) -> TestedAuthority:
-    """A fresh authority."""
+    """Create a new CA."""
     return TestedAuthority(tmp_path)
 
 
 class TestEnrolling:
-    def test_the_name_is_the_tokens(self, place: TestedAuthority) -> None:
-        """Whatever name the request has, the certificate has the one that a person allowed."""
+    def test_certificate_has_the_tokens_name_whatever_the_request_says(self, place: TestedAuthority) -> None:
         holder = read_holder(place.enrol("pump-7", new_key()).certificate)
         assert holder.name == "pump-7"
         assert place.now_s - 300 <= holder.from_s < place.now_s
         assert holder.until_s == place.now_s + LIFE_S
 
-    def test_a_token_is_for_one_key(self, place: TestedAuthority) -> None:
-        """The same key may ask again and gets the same certificate: an answer was lost. Another key gets nothing."""
+    def test_used_token_returns_the_same_certificate_for_the_same_key_and_rejects_another(
+        self, place: TestedAuthority
+    ) -> None:
         secret, key = place.token("pump-7").secret, new_key()
         first = place.authority.enrol(secret, request_for(key), place.now_s)
         assert place.authority.enrol(secret, request_for(key), place.now_s + 60) == first
         with pytest.raises(RejectError, match="was used already"):
             place.authority.enrol(secret, request_for(new_key()), place.now_s)
 
-    def test_a_token_ends(self, place: TestedAuthority) -> None:
-        """After its life it is good for nobody, also not for the key that used it."""
+    def test_expired_token_is_rejected_even_for_the_key_that_used_it(self, place: TestedAuthority) -> None:
         secret, request = place.token("pump-7").secret, request_for(new_key())
         place.authority.enrol(secret, request, place.now_s + 3599)
         with pytest.raises(RejectError, match=r"expired on 2027-01-15 09:00 UTC; .*edgewater enroll pump-7"):
             place.authority.enrol(secret, request, place.now_s + 3600)
 
-    def test_a_request_that_is_none_costs_nothing(self, place: TestedAuthority) -> None:
-        """A refused request leaves the token unused."""
+    def test_invalid_signing_request_leaves_the_token_unused(self, place: TestedAuthority) -> None:
         secret = place.token("pump-7").secret
         for wrong in ("", "hello", request_for(new_key()).replace("M", "N")):
             with pytest.raises(DecodeError):
@@ -54,13 +52,11 @@ class TestEnrolling:
         assert place.authority.enrol(secret, request_for(new_key()), place.now_s)
 
     @pytest.mark.parametrize("name", ["", "..", "pump 7", "service:", "service:Bridge", "ca:x", "a" * 65, "pump/7"])
-    def test_a_name_that_cannot_be(self, name: str, place: TestedAuthority) -> None:
-        """A device has a device's name; only services have a colon; a certificate holds 64 characters."""
+    def test_invalid_name_is_rejected(self, name: str, place: TestedAuthority) -> None:
         with pytest.raises(RejectError):
             place.token(name)
 
-    def test_secrets_are_not_kept(self, place: TestedAuthority) -> None:
-        """The store has a hash of the token's secret, and nobody else may read the store."""
+    def test_database_is_private_and_stores_no_token_secret(self, place: TestedAuthority) -> None:
         secret = place.token("pump-7").secret
         file = place.authority.directory / "authority.sqlite"
         assert secret not in file.read_bytes()
@@ -69,8 +65,7 @@ class TestEnrolling:
 
 
 class TestRenewing:
-    def test_two_thirds_of_a_life(self, place: TestedAuthority) -> None:
-        """Before, there is nothing new; from then on a certificate for the same key, the same if asked again."""
+    def test_certificate_is_renewed_once_after_two_thirds_of_its_lifetime(self, place: TestedAuthority) -> None:
         old = place.enrol("pump-7", new_key()).certificate
         place.now_s += 59 * DAY_S
         assert place.renew(old).certificate == ""
@@ -80,16 +75,14 @@ class TestRenewing:
         assert place.renew(old).certificate == new, "the answer may have been lost"
         assert place.renew(new).certificate == ""
 
-    def test_hosts_stay(self, place: TestedAuthority) -> None:
-        """A server's new certificate names the same hosts."""
+    def test_renewed_certificate_keeps_its_hosts(self, place: TestedAuthority) -> None:
         old = place.enrol("service:mqtt", new_key(), "mqtt.example", "10.0.0.5").certificate
         place.now_s += 61 * DAY_S
         new = place.renew(old).certificate
         assert new != old
         assert shown(ssl.PEM_cert_to_DER_cert(new)).hosts == ("mqtt.example", "10.0.0.5")
 
-    def test_revoked_for_good(self, place: TestedAuthority) -> None:
-        """All certificates and tokens of the name are over; a new token lets it in again, with another key."""
+    def test_revoked_name_needs_a_new_token_and_key(self, place: TestedAuthority) -> None:
         key = new_key()
         old, token = place.enrol("pump-7", key).certificate, place.token("pump-7")
         assert place.authority.revoke("pump-7", place.now_s) == 1
@@ -103,8 +96,9 @@ class TestRenewing:
         with pytest.raises(RejectError, match="pump-8 has no certificate"):
             place.authority.revoke("pump-8", place.now_s)
 
-    def test_a_store_from_a_backup(self, place: TestedAuthority, tmp_path: Path) -> None:
-        """A certificate that was issued after the backup is known again when its holder comes."""
+    def test_restored_database_recognizes_a_certificate_issued_after_the_backup(
+        self, place: TestedAuthority, tmp_path: Path
+    ) -> None:
         copy = tmp_path / "copy"
         copy.mkdir()
         with (
@@ -123,8 +117,7 @@ class TestRenewing:
 
 
 class TestRotating:
-    def test_three_steps(self, place: TestedAuthority) -> None:
-        """Nobody is cut off: each step waits for those who have not followed the one before."""
+    def test_each_step_waits_until_all_clients_have_followed_the_previous_one(self, place: TestedAuthority) -> None:
         old = place.enrol("pump-7", new_key()).certificate
         one = place.authority.authorities
         assert place.authority.rotate(place.now_s) is Step.ANNOUNCE
@@ -142,8 +135,7 @@ class TestRotating:
         assert place.authority.revoked.count("BEGIN") == 1
         assert one not in place.authority.authorities
 
-    def test_a_token_knows_the_old_authority(self, place: TestedAuthority) -> None:
-        """While a token that names it is open, the old authority is not dropped, but by force."""
+    def test_unused_token_for_the_old_ca_blocks_the_drop_unless_forced(self, place: TestedAuthority) -> None:
         place.authority.rotate(place.now_s)
         place.authority.rotate(place.now_s)
         place.token("pump-7")
@@ -151,8 +143,7 @@ class TestRotating:
             place.authority.rotate(place.now_s)
         assert place.authority.rotate(place.now_s, force=True) is Step.DROP
 
-    def test_several_servers_of_one_service(self, place: TestedAuthority) -> None:
-        """Two bridges have one name and two keys; that one has renewed says nothing of the other."""
+    def test_each_server_of_a_service_must_renew_separately(self, place: TestedAuthority) -> None:
         certificates = [place.enrol("service:bridge", new_key()).certificate for _ in range(2)]
         place.authority.rotate(place.now_s)
         for certificate in certificates:
@@ -163,8 +154,7 @@ class TestRotating:
             place.authority.rotate(place.now_s)
 
 
-def test_there_is_one_authority_in_a_folder(place: TestedAuthority) -> None:
-    """A second `ca init` changes nothing, and an empty folder has none."""
+def test_creating_a_second_ca_or_opening_a_missing_one_is_an_error(place: TestedAuthority) -> None:
     with pytest.raises(StopError, match=r"a CA in .* already"):
         Authority.create(place.authority.directory, LIFE_S, place.now_s)
     with pytest.raises(StopError, match="edgewater ca init"):

@@ -1,4 +1,4 @@
-"""The authority's server against strangers: bounds on what they send, and nothing that they send disturbs it."""
+"""Test that the CA's HTTPS server limits anonymous clients and survives arbitrary input."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.kit.wait import DEADLINE_S, until
 
 
 class Bench:
-    """A server on a free port."""
+    """A CA server on a free port."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -39,7 +39,7 @@ class Bench:
         self.strangers.load_verify_locations(cadata=self.place.authority.authorities)
 
     def ask(self, path: str, body: bytes = b"", context: ssl.SSLContext | None = None) -> tuple[int, dict[str, str]]:
-        """POST; status and answer."""
+        """Send a POST request and return the response's status and body."""
         connection = http.client.HTTPSConnection(
             "127.0.0.1", self.server.port, timeout=DEADLINE_S, context=context or self.strangers
         )
@@ -51,13 +51,12 @@ class Bench:
             connection.close()
 
     def enrol(self, secret: bytes) -> int:
-        """The status of an enrolment."""
+        """Send an enrollment request and return the HTTP status."""
         return self.ask("/enrol", encode(Enrol(secret, request_for(new_key()))))[0]
 
 
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[Bench]:
-    """A running one."""
     found = Bench(tmp_path)
     with found.server:
         thread = threading.Thread(target=found.server.serve_forever, kwargs={"poll_interval": 0.02})
@@ -67,8 +66,9 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
         thread.join()
 
 
-def test_wrong_tokens_are_slowed_down(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
-    """After so many from one address nothing more is looked at for a minute; no secret is logged."""
+def test_wrong_tokens_are_rate_limited_per_address_and_not_logged(
+    bench: Bench, caplog: pytest.LogCaptureFixture
+) -> None:
     token = bench.place.token("pump-7")
     assert bench.enrol(token.secret) == 200
     assert [bench.enrol(bytes([number]) * 20) for number in range(5)] == [403] * 5
@@ -80,8 +80,7 @@ def test_wrong_tokens_are_slowed_down(bench: Bench, caplog: pytest.LogCaptureFix
     assert str(token.secret) not in caplog.text
 
 
-def test_who_may_renew(bench: Bench, tmp_path: Path) -> None:
-    """A certificate of ours is asked for in the handshake; one of another authority does not come through it."""
+def test_renewal_requires_a_client_certificate_from_this_ca(bench: Bench, tmp_path: Path) -> None:
     assert bench.ask("/renew")[1] == {"reason": "present the certificate that is to be renewed"}
     mine = bench.place.identity(tmp_path / "mine", "pump-7")
     assert bench.ask("/renew", b'{"trusts":""}', client_context(mine))[0] == 200
@@ -91,8 +90,7 @@ def test_who_may_renew(bench: Bench, tmp_path: Path) -> None:
         bench.ask("/renew", b'{"trusts":""}', client_context(other))
 
 
-def test_bounds(bench: Bench) -> None:
-    """Too large is refused before it is read, too slow is closed, and beyond its room nobody is heard."""
+def test_oversized_slow_and_excess_requests_are_rejected(bench: Bench) -> None:
     large = http.client.HTTPSConnection("127.0.0.1", bench.server.port, timeout=DEADLINE_S, context=bench.strangers)
     large.putrequest("POST", "/enrol")
     large.putheader("Content-Length", str(REQUEST_BYTES_MAX + 1))
@@ -114,9 +112,7 @@ def test_bounds(bench: Bench) -> None:
 
 
 @pytest.mark.slow
-def test_anything_may_come(bench: Bench, seed: int) -> None:
-    """Whatever a stranger sends, over TLS or beside it, ends in an answer of ours or a closed connection; the server
-    goes on, and no line of its log is about a fault."""
+def test_arbitrary_input_causes_no_server_error(bench: Bench, seed: int) -> None:
     bench.server.attempts._max = 10_000
     settings = bench.server.settings
     # Who announces more than it sends is waited for.

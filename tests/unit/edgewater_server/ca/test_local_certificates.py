@@ -1,4 +1,4 @@
-"""Identity folders on the authority's own machine."""
+"""Test the certificate folders that the CA manages on its own machine."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority
 
 @pytest.fixture
 def place(tmp_path: Path) -> TestedAuthority:
-    """A fresh authority."""
+    """Create a new CA."""
     return TestedAuthority(tmp_path)
 
 
-def test_a_folder_is_kept_fresh_and_its_service_told(place: TestedAuthority, tmp_path: Path) -> None:
-    """The reload command runs once for each change; one that fails is told, and repeated until it succeeds."""
+def test_reload_command_runs_once_per_change_and_is_retried_after_a_failure(
+    place: TestedAuthority, tmp_path: Path
+) -> None:
     folders, folder, told = Folders(place.authority), tmp_path / "mqtt", tmp_path / "told"
     folders.issue(
         "service:mqtt", ["mqtt.example"], folder, f"sh -c 'test -d {tmp_path}/up && echo >> {told}'", place.now_s
@@ -39,8 +40,8 @@ def test_a_folder_is_kept_fresh_and_its_service_told(place: TestedAuthority, tmp
     assert (told.read_text(), (folder / "key.pem").read_text()) == ("\n\n", key)
 
 
-def test_a_service_that_cannot_be_told_holds_up_the_rotation(place: TestedAuthority, tmp_path: Path) -> None:
-    """While its reload fails, nobody can say that the service trusts the new authority."""
+def test_failing_reload_blocks_the_rotation(place: TestedAuthority, tmp_path: Path) -> None:
+    """Until the service has reloaded, it is not known to trust the new CA."""
     folders, folder = Folders(place.authority), tmp_path / "mqtt"
     folders.issue("service:mqtt", [], folder, "false", place.now_s)
     place.authority.rotate(place.now_s)
@@ -50,8 +51,9 @@ def test_a_service_that_cannot_be_told_holds_up_the_rotation(place: TestedAuthor
         place.authority.rotate(place.now_s)
 
 
-def test_a_folder_that_is_gone(place: TestedAuthority, tmp_path: Path) -> None:
-    """It is forgotten; one that is damaged is told, and hinders no other."""
+def test_deleted_folder_is_forgotten_and_a_damaged_one_does_not_block_others(
+    place: TestedAuthority, tmp_path: Path
+) -> None:
     folders = Folders(place.authority)
     for name in ("a", "b", "c"):
         folders.issue(f"service:{name}", [], tmp_path / name, "", place.now_s)

@@ -1,4 +1,4 @@
-"""Where other machines reach this one."""
+"""Test the order of this machine's addresses."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from edgewater_server.ca import machine_addresses as module
 ADDRESSES = {"lo": "127.0.0.1", "docker0": "192.0.2.1", "eth0": "192.0.2.2", "eth1": "192.0.2.3"}
 
 
-def test_the_way_out_comes_first_and_loopback_never(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Then real networks, then this machine's own; an interface without an address is none."""
+def test_default_route_comes_first_virtual_interfaces_last_and_loopback_is_omitted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
 
     def ioctl(_: int, __: int, name: bytes) -> bytes:
         address = ADDRESSES.get(name.rstrip(b"\0").decode())

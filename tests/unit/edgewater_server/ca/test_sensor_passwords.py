@@ -1,4 +1,4 @@
-"""Users with a password: kept as hashes only, and with the topics of one device."""
+"""Test how password users are stored and enrolled, and which topics they may use."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from edgewater_server.mqtt_broker.acl import Access, rules
 from edgewater_server.mqtt_broker.sensor_acl import check_sensor, sensor_rules
 
 
-def test_a_password_is_kept_as_a_hash(tmp_path: Path) -> None:
-    """For its owner only; a new one replaces it, and another file is refused."""
+def test_password_is_stored_as_a_hash_in_a_private_file_and_can_be_replaced(tmp_path: Path) -> None:
     file = tmp_path / "passwords"
     first = add_sensor(file, "plug")
     second = add_sensor(file, "plug")
@@ -49,23 +48,20 @@ def test_a_password_is_kept_as_a_hash(tmp_path: Path) -> None:
         ("home/plug", False),
     ],
 )
-def test_where_a_sensor_publishes(topic: str, allowed: bool) -> None:
-    """As Shelly, Tasmota and others write its name into topics; never for another device, nor as one with a
-    certificate."""
+def test_sensor_may_publish_only_to_its_own_topics(topic: str, allowed: bool) -> None:
     access = Access(rules(mapped=["#"])).with_rules(sensor_rules("plug"))
     assert access.refuses("plug", "publish to", topic) is not allowed
     assert access.refuses("lamp", "publish to", "plug/events/rpc"), "a device with a certificate"
 
 
 @pytest.mark.parametrize("name", ["tele", "shellies", "sensors", "edgewater", "zigbee2mqtt", "cmnd"])
-def test_names_whose_topics_are_those_of_others(name: str) -> None:
-    """`tele/#` would be the topics of each Tasmota."""
+def test_name_that_is_a_shared_topic_level_is_rejected(name: str) -> None:
+    """For example, a user called `tele` would own `tele/#`, the topics of every Tasmota device."""
     with pytest.raises(RejectError, match="topics of many devices"):
         check_sensor(name)
 
 
-def test_from_the_command_to_its_end(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """It prints what to type into the device; the name is nobody else's, is listed, and taken away."""
+def test_password_user_can_be_enrolled_listed_and_revoked(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     ca = str(tmp_path / "ca")
     assert main(["ca", "init", "--dir", ca]) == 0
     assert main(["ca", "issue", "pump", "--out", str(tmp_path / "pump"), "--dir", ca]) == 0
@@ -90,8 +86,7 @@ def test_from_the_command_to_its_end(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert main(["ca", "revoke", "plug", "--dir", ca]) == 1
 
 
-def test_what_to_type_into_the_device(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Beside `edgewater up`: host and port, also that without TLS, and what is missing for readings."""
+def test_enroll_prints_the_brokers_host_and_ports(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     ca = str(tmp_path / "ca")
     assert main(["ca", "init", "--dir", ca]) == 0
     authority = Authority(tmp_path / "ca")

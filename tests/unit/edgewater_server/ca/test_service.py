@@ -1,4 +1,4 @@
-"""The CA's process: what it looks at while it serves."""
+"""Test the main loop of `edgewater ca serve`."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from edgewater_server.ca import service
 from edgewater_server.ca.local_certificates import Folders
 
 
-def test_it_looks_after_its_folders_until_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And says what is wrong with them."""
+def test_service_refreshes_folders_until_stopped_and_reports_problems(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     looks: list[int] = []
     ended = threading.Event()
 

@@ -1,4 +1,4 @@
-"""The demo's display."""
+"""Test the demo's progress display."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ import pytest
 from edgewater_server.demo.display import Display, Progress
 
 
-def test_without_a_terminal_the_display_prints_plain_lines() -> None:
-    """No control characters, and not a line for each of many updates."""
+def test_display_without_a_terminal_prints_occasional_plain_lines() -> None:
     out = io.StringIO()
     display = Display(out)
     for n in range(50):
@@ -28,8 +27,7 @@ class _Terminal(io.StringIO):
         return True
 
 
-def test_in_a_terminal_the_lines_are_drawn_in_place_and_no_color_is_respected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The second drawing moves the cursor up over the first; NO_COLOR leaves out colours."""
+def test_display_on_a_terminal_redraws_in_place_and_respects_no_color(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("NO_COLOR", "1")
     out = _Terminal()

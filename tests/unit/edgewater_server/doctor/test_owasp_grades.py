@@ -1,4 +1,4 @@
-"""The grades of `edgewater doctor --security`, from evidence; and how some of the evidence is read."""
+"""Test how `edgewater doctor --security` collects and grades its evidence."""
 
 from __future__ import annotations
 
@@ -32,13 +32,12 @@ GOOD = Evidence(
 
 
 def grades(evidence: Evidence) -> dict[int, str]:
-    """Category -> its worst finding."""
+    """Return the worst grade of each category, by category number."""
     findings = grade(evidence)
     return {number: worst(one for one in findings if one.check == name) for number, name in enumerate(CATEGORIES, 1)}
 
 
-def test_a_good_deployment_is_weak_only_where_this_release_is() -> None:
-    """Everything is in order but what nobody can have yet: functions are not signed."""
+def test_secure_deployment_is_weak_only_for_unsigned_functions() -> None:
     assert grades(GOOD) == {number: WEAK if number == 4 else OK for number in range(1, 11)}
 
 
@@ -76,23 +75,22 @@ def test_a_good_deployment_is_weak_only_where_this_release_is() -> None:
         (10, UNCHECKED, {"folders": (replace(FOLDER, encrypted=None),)}),
     ],
 )
-def test_one_change_gives_its_category_another_grade(category: int, expected: str, change: dict[str, Any]) -> None:
-    """What a person would call worse is graded worse, with what fixes it; every category has a line."""
+def test_each_weakness_changes_its_categorys_grade_and_has_a_fix(
+    category: int, expected: str, change: dict[str, Any]
+) -> None:
     evidence = replace(GOOD, **change)
     assert grades(evidence)[category] == expected
     bad = [one for one in grade(evidence) if one.check == CATEGORIES[category - 1] and one.status in (WEAK, FAILED)]
     assert all(one.fix for one in bad)
 
 
-def test_without_evidence_nothing_is_ok() -> None:
-    """A category that nobody looked at says so with its reason, and never `ok`."""
+def test_categories_without_evidence_are_never_ok() -> None:
     findings = grade(Evidence(python="3.13", python_ends="2029-10", today="2026-12"))
     assert {one.check for one in findings} == set(CATEGORIES)
     assert {one.check for one in findings if one.status == OK} == {"outdated components"}
 
 
-def test_listeners_of_a_process_are_found() -> None:
-    """Address and port as the process gave them, of both families, and nothing of connections."""
+def test_listening_ipv4_and_ipv6_sockets_of_a_process_are_found() -> None:
     six = socket.create_server(("::1", 0), family=socket.AF_INET6)
     with six, socket.create_server(("127.0.0.3", 0)) as four:
         wanted = {("127.0.0.3", four.getsockname()[1]), ("::1", six.getsockname()[1])}
@@ -101,8 +99,7 @@ def test_listeners_of_a_process_are_found() -> None:
     assert not wanted & set(local_machine.listeners(os.getpid()))
 
 
-def test_a_folder_below_a_closed_one_is_closed(tmp_path: Path) -> None:
-    """Others read a file only when they may pass every folder above it."""
+def test_file_below_a_private_folder_is_not_world_readable(tmp_path: Path) -> None:
     file = tmp_path / "above" / "file"
     file.parent.mkdir(mode=0o700)
     file.touch(0o644)
@@ -112,8 +109,7 @@ def test_a_folder_below_a_closed_one_is_closed(tmp_path: Path) -> None:
     assert local_machine.others_can_write(file)
 
 
-def test_settings_are_seen_as_the_part_takes_them(tmp_path: Path) -> None:
-    """File, then environment, then command line; a former name too."""
+def test_effective_settings_apply_file_then_environment_then_command_line(tmp_path: Path) -> None:
     (tmp_path / "e.toml").write_text('[agent]\nidentity = "a"\nmqtt_urls = "mqtt://a"\ndir = "x"\n[log]\nport = 1\n')
     arguments = ["python", "edgewater", "agent", "run", "f.py", "--config", "e.toml", "--mqtt", "mqtts://c", "--dir=z"]
     found = settings_of("agent", arguments, {"EDGEWATER_AGENT__IDENTITY": "b", "HOME": "/"}, tmp_path)
@@ -121,8 +117,7 @@ def test_settings_are_seen_as_the_part_takes_them(tmp_path: Path) -> None:
     assert found == {"identity": "b", "mqtt": "mqtts://c", "dir": "z", "config": str(tmp_path / "e.toml")}
 
 
-def test_plain_urls_and_passwords_are_seen() -> None:
-    """Only those to other machines count, and their passwords are not shown."""
+def test_unencrypted_remote_urls_and_passwords_in_urls_are_detected() -> None:
     assert plain_elsewhere("mqtt://u:p@b.example;weight=2, mqtts://c, mqtt://127.0.0.1") == [
         "mqtt://***@b.example;weight=2"
     ]
@@ -134,15 +129,13 @@ def test_plain_urls_and_passwords_are_seen() -> None:
     ("version", "bounds", "inside"),
     [("2.2.0", "<3,>=2.1", True), ("3.0", "<3,>=2.1", False), ("2.0.9", "<3,>=2.1", False), ("2.9.post0", "<3", True)],
 )
-def test_versions_are_compared_as_numbers(version: str, bounds: str, inside: bool) -> None:
-    """The kinds of bounds that pyproject.toml has."""
+def test_version_bounds_are_compared_numerically(version: str, bounds: str, inside: bool) -> None:
     assert within(version, bounds) is inside
 
 
-def test_without_security_it_says_what_is_wrong_and_where_to_look(
+def test_plain_doctor_without_a_stack_fails_and_suggests_next_commands(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Where nothing runs: status 1, the next step, and the commands that know more; nothing is graded."""
     assert main(["doctor", "--dir", str(tmp_path)]) == 1
     said = capsys.readouterr().out
     assert "start one: edgewater up" in said
@@ -153,8 +146,7 @@ def test_without_security_it_says_what_is_wrong_and_where_to_look(
     assert "specify what to check with --mqtt or --identity" in complaint
 
 
-def test_a_log_that_serves_anybody_is_found() -> None:
-    """It answers Kafka's first question without TLS."""
+def test_probe_detects_a_log_that_serves_anonymous_clients_without_tls() -> None:
 
     def serve(server: socket.socket) -> None:
         for _ in range(2):  # the first one tries TLS

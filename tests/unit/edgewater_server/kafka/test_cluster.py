@@ -1,4 +1,4 @@
-"""Kafka's nodes and jars, as far as they are decided without Java."""
+"""Test the Kafka nodes' configuration and the handling of jars, without running Java."""
 
 from __future__ import annotations
 
@@ -18,25 +18,23 @@ from tests.kit.certificates import Authority
 
 @pytest.fixture
 def pretended_java(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine that has Java and the jars, as far as Cluster looks."""
+    """Make the cluster believe that Java and the jars are installed."""
     monkeypatch.setattr(cluster, "java_command", lambda: "/usr/bin/java")
     monkeypatch.setattr(cluster, "class_path", lambda: "jars/*")
 
 
 def nodes(count: int) -> tuple[Node, ...]:
-    """Nodes with made-up ports."""
+    """Return nodes with arbitrary ports."""
     return tuple(Node(number=i + 1, port=9000 + i, controller_port=9100 + i) for i in range(count))
 
 
-def test_the_pom_and_the_code_name_the_same_version() -> None:
-    """The pinned pom's Kafka is the one whose jars the code looks for."""
+def test_pom_and_code_pin_the_same_kafka_version() -> None:
     pom = Path(jars.__file__).with_name("pom.xml").read_text("utf-8")
     versions = dict(re.findall(r"<artifactId>([^<]+)</artifactId>\s*<version>([^<]+)</version>", pom))
     assert versions["kafka_2.13"] == jars.KAFKA_VERSION
 
 
-def test_three_nodes_replicate_and_keep_a_majority() -> None:
-    """Replication 3, two in sync, no unclean election, and every node votes."""
+def test_three_nodes_use_three_replicas_two_in_sync_and_no_unclean_election() -> None:
     found = node_properties(nodes(3)[1], nodes(3), "127.0.0.1", Path("data"))
     assert found["default.replication.factor"] == "3"
     assert found["min.insync.replicas"] == "2"
@@ -45,16 +43,14 @@ def test_three_nodes_replicate_and_keep_a_majority() -> None:
     assert found["advertised.listeners"] == "PLAINTEXT://127.0.0.1:9001"
 
 
-def test_one_node_asks_for_no_replicas_it_cannot_have() -> None:
-    """With one node every internal topic has replication 1, and topics are not made by a misspelling."""
+def test_single_node_uses_one_replica_and_does_not_auto_create_topics() -> None:
     found = node_properties(nodes(1)[0], nodes(1), "127.0.0.1", Path("data"))
     assert {value for name, value in found.items() if name.endswith("replication.factor")} == {"1"}
     assert found["auto.create.topics.enable"] == "false"
 
 
 @pytest.mark.usefixtures("pretended_java")
-def test_a_directory_keeps_its_cluster_id_and_ports(tmp_path: Path) -> None:
-    """Opened again, also with another wish of port 0, it is the same cluster at the same address."""
+def test_reopened_directory_keeps_its_cluster_id_and_ports(tmp_path: Path) -> None:
     first = Cluster(tmp_path, KafkaSettings())
     second = Cluster(tmp_path, KafkaSettings())
     assert (first.cluster_id, first.nodes) == (second.cluster_id, second.nodes)
@@ -62,8 +58,7 @@ def test_a_directory_keeps_its_cluster_id_and_ports(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("pretended_java")
-def test_a_directory_of_another_cluster_is_refused(tmp_path: Path) -> None:
-    """Three nodes asked for in the directory of one: an error with both numbers, and nothing changed."""
+def test_directory_with_a_different_node_count_is_rejected_and_unchanged(tmp_path: Path) -> None:
     Cluster(tmp_path, KafkaSettings())
     before = json.loads((tmp_path / "cluster.json").read_text())
     with pytest.raises(SettingsError, match=r"cluster of 1 .* requested: 3"):
@@ -71,15 +66,14 @@ def test_a_directory_of_another_cluster_is_refused(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "cluster.json").read_text()) == before
 
 
-def test_two_nodes_are_refused(tmp_path: Path) -> None:
-    """Two nodes cost twice and survive no loss."""
+def test_two_nodes_are_rejected(tmp_path: Path) -> None:
+    """Two nodes cost twice as much as one and cannot survive a failure either."""
     with pytest.raises(SettingsError, match="use 1 or 3"):
         Cluster(tmp_path, KafkaSettings(nodes=2))
 
 
 @pytest.mark.usefixtures("pretended_java")
-def test_other_machines_need_an_identity(tmp_path: Path) -> None:
-    """Plain text stays on this machine; a certificate of somebody else is refused before a node starts."""
+def test_non_loopback_host_requires_a_matching_log_certificate(tmp_path: Path) -> None:
     for host in ("0.0.0.0", "10.0.0.5", "log.lan"):
         with pytest.raises(SettingsError, match=f"'{re.escape(host)}' can be reached from other machines.*--identity"):
             Cluster(tmp_path, KafkaSettings(host=host))
@@ -93,8 +87,7 @@ def test_other_machines_need_an_identity(tmp_path: Path) -> None:
     assert not (tmp_path / "cluster.json").exists()
 
 
-def test_with_an_identity_nothing_is_plain_text() -> None:
-    """Clients, nodes and controllers: certificates on both sides, and no rights but those that are given."""
+def test_tls_properties_require_mutual_tls_and_acls_on_all_listeners() -> None:
     node = nodes(3)[1]
     found = node_properties(node, nodes(3), "log.lan", Path("data"))
     found |= tls_properties(
@@ -107,15 +100,15 @@ def test_with_an_identity_nothing_is_plain_text() -> None:
     assert found["super.users"] == "User:service:log;User:service:x"
 
 
-def test_without_java_the_message_names_the_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is missing, and the command that installs it."""
+def test_missing_java_error_names_the_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "java_command", lambda: None)
     with pytest.raises(StopError, match="apt-get install openjdk"):
         Cluster(tmp_path, KafkaSettings())
 
 
-def test_what_a_bare_machine_lacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without Java, Maven and fetched jars both parts are named; with fetched jars Maven is not needed."""
+def test_prerequisites_list_java_and_list_maven_only_until_the_jars_are_cached(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.delenv("JAVA_HOME", raising=False)
     monkeypatch.setenv("EDGEWATER_CACHE_DIR", str(tmp_path / "cache"))
@@ -124,16 +117,14 @@ def test_what_a_bare_machine_lacks(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert [part.split(" ")[0] for part in jars.missing_parts()] == ["Java"]
 
 
-def test_fetching_without_maven_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """StopError with the command that installs Maven."""
+def test_fetching_without_maven_names_the_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("EDGEWATER_CACHE_DIR", str(tmp_path / "cache"))
     with pytest.raises(StopError, match="apt-get install maven"):
         jars.fetch_jars()
 
 
-def test_a_jar_that_is_not_the_pinned_one_is_refused(tmp_path: Path) -> None:
-    """One changed, one missing, one too many: each is named, and nothing is used; the pinned ones pass."""
+def test_changed_missing_and_extra_jars_fail_the_checksum_check(tmp_path: Path) -> None:
     for name in ("kafka.jar", "log4j.jar"):
         (tmp_path / name).write_text(name)
     sums = "".join(f"{hashlib.sha256(name.encode()).hexdigest()}  {name}\n" for name in ("kafka.jar", "log4j.jar"))
@@ -144,8 +135,7 @@ def test_a_jar_that_is_not_the_pinned_one_is_refused(tmp_path: Path) -> None:
         jars.check_sums(tmp_path, sums)
 
 
-def test_the_class_archive_is_made_once_for_each_java(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next start finds it; another Java has its own; the options name it."""
+def test_class_archive_is_created_once_per_java_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(class_data_archive, "cache_dir", lambda: tmp_path)
     monkeypatch.setattr(class_data_archive, "java_version_text", lambda java: f"version of {java}")
     trained: list[Path] = []
@@ -165,10 +155,9 @@ def test_the_class_archive_is_made_once_for_each_java(tmp_path: Path, monkeypatc
 @pytest.mark.parametrize(
     "error", [StopError("Kafka was not ready in 1 s"), OSError(28, "No space left on device"), None]
 )
-def test_without_a_class_archive_kafka_only_starts_more_slowly(
+def test_failure_to_create_the_class_archive_is_only_a_warning(
     error: Exception | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A training that fails, or writes nothing, is told; there is no archive and no option."""
     monkeypatch.setattr(class_data_archive, "cache_dir", lambda: tmp_path)
     monkeypatch.setattr(class_data_archive, "java_version_text", lambda java: "")
 

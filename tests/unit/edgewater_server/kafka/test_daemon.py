@@ -1,4 +1,4 @@
-"""Nodes that are started again, and the cluster in the background: found, refused, ended. Kafka is played."""
+"""Test node restarts and `edgewater kafka up` and `down`, with a fake Kafka process."""
 
 from __future__ import annotations
 
@@ -36,8 +36,7 @@ while not ending:
 """
 
 
-def test_a_node_that_keeps_ending_is_started_after_longer_and_longer_pauses() -> None:
-    """1 s, 2 s ... 30 s; after a good minute the next pause is short again. Each end counts."""
+def test_restart_delay_doubles_up_to_30_s_and_resets_after_a_stable_minute() -> None:
     restarts, now_s, pauses = Restarts(), 100.0, []
     for _ in range(7):
         began_s = now_s
@@ -52,8 +51,7 @@ def test_a_node_that_keeps_ending_is_started_after_longer_and_longer_pauses() ->
     assert restarts.due([], now_s + 2) == []
 
 
-def test_up_finds_what_runs_and_down_ends_it(tmp_path: Path) -> None:
-    """A second `up` changes nothing; other settings are an error that says how to end it."""
+def test_up_reuses_a_running_cluster_rejects_other_settings_and_down_stops_it(tmp_path: Path) -> None:
     command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "0.3"]
     assert running(tmp_path) is None
     assert down(tmp_path) is False
@@ -74,8 +72,7 @@ def test_up_finds_what_runs_and_down_ends_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_is_only_starting_is_waited_for_and_can_be_ended(tmp_path: Path) -> None:
-    """A second `up` starts no second cluster; `down` finds it before it serves."""
+def test_starting_cluster_is_awaited_by_up_and_stopped_by_down(tmp_path: Path) -> None:
     command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "2"]
     with subprocess.Popen(command) as process:
         until(lambda: holder(tmp_path) == process.pid, what="the lock")
@@ -91,15 +88,14 @@ def test_what_is_only_starting_is_waited_for_and_can_be_ended(tmp_path: Path) ->
         assert process.wait(DEADLINE_S) == -15
 
 
-def test_what_does_not_come_up_says_why(tmp_path: Path) -> None:
-    """Its last words, and where the rest is."""
+def test_failed_start_reports_the_end_of_the_log(tmp_path: Path) -> None:
     command = [sys.executable, "-c", "print('the disk is full'); raise SystemExit(3)"]
     with pytest.raises(StopError, match=r"did not start.*kafka\.log:\nthe disk is full"):
         up(tmp_path, KafkaSettings(), command, {})
 
 
-def test_the_status_of_a_dead_process_is_not_taken_for_one_that_runs(tmp_path: Path) -> None:
-    """After a power cut the file is there."""
+def test_stale_status_file_does_not_count_as_a_running_cluster(tmp_path: Path) -> None:
+    """A power cut leaves the status file behind."""
     StatusFile(tmp_path / "run", "kafka").write(ports={}, port=9)
     path = tmp_path / "run" / "kafka.json"
     process = subprocess.Popen([sys.executable, "-c", ""])
@@ -110,8 +106,7 @@ def test_the_status_of_a_dead_process_is_not_taken_for_one_that_runs(tmp_path: P
     assert running(tmp_path) is None
 
 
-def test_the_commands_are_there() -> None:
-    """Options as `kafka run` has them."""
+def test_kafka_up_accepts_the_options_of_kafka_run() -> None:
     import argparse
 
     parser = argparse.ArgumentParser()

@@ -1,4 +1,4 @@
-"""The rules for MQTT brokers, as a function and as Mosquitto's file; the brokers themselves are asked elsewhere."""
+"""Test the MQTT ACL and the reporting of denials. tests/integration/test_mqtt_access.py tests it in real brokers."""
 
 from __future__ import annotations
 
@@ -41,13 +41,12 @@ from edgewater_server.mqtt_broker.settings import MqttSettings
         ("+", "publish to", "edgewater/batch/7/+", True),
     ],
 )
-def test_who_may_do_what(name: str, action: Action, topic: str, refused: bool) -> None:
-    """A device is called `bridge`, and a mapping subscribes to everything: neither gets more than its own."""
+def test_default_rules_give_each_user_only_its_own_topics(name: str, action: Action, topic: str, refused: bool) -> None:
+    """This holds even for a device that is called `bridge`, and when a mapping subscribes to `#`."""
     assert Access(rules(mapped=["tele/#", "#"])).refuses(name, action, topic) is refused
 
 
-def test_further_rules() -> None:
-    """For one name or for every device; a refusing rule wins."""
+def test_grants_apply_to_one_user_or_all_devices_and_deny_wins() -> None:
     access = Access(rules(grants=granted("%u read plant/%u/#; lamp write home/#;lamp deny home/secret;")))
     assert not access.refuses("boiler", "read", "plant/boiler/set")
     assert access.refuses("boiler", "read", "plant/pump/set")
@@ -60,14 +59,14 @@ def test_further_rules() -> None:
 @pytest.mark.parametrize(
     "wrong", ["lamp home/#", "lamp own home/#", "lamp read home/#/x", "lamp read a+", "%u read %c/x"]
 )
-def test_a_rule_that_is_none_is_shown(wrong: str) -> None:
-    """With what to write; Mosquitto would end at such a line."""
+def test_invalid_grant_is_rejected_with_the_expected_form(wrong: str) -> None:
+    """Mosquitto would exit on such a line."""
     with pytest.raises(SettingsError, match="write NAME read"):
         granted(f"x read y; {wrong}")
 
 
-def test_long_topics_are_decided_and_not_remembered() -> None:
-    """Otherwise a device could fill the broker's memory with topics that it may not have."""
+def test_decisions_for_long_topics_are_not_cached() -> None:
+    """Otherwise a device could fill the broker's memory with topics that it is denied."""
     access = Access(rules())
     for number in range(10):
         assert access.refuses("boiler", "publish to", f"edgewater/batch/{number}" + "x" * 60_000)
@@ -75,8 +74,7 @@ def test_long_topics_are_decided_and_not_remembered() -> None:
     assert access._remembered.cache_info().currsize == 0
 
 
-def test_refusals_are_bounded_and_told_now_and_then() -> None:
-    """One alarm a minute for a name, ten at once over all; of names the last NAMES_MAX are shown."""
+def test_denial_alerts_are_rate_limited_and_the_list_of_users_is_bounded() -> None:
     refusals = Refusals()
     for second in range(130):
         refusals.add("boiler", "publish to", "edgewater/batch/7/pump", now_s=second, time_s=1000 + second)
@@ -101,7 +99,8 @@ def test_refusals_are_bounded_and_told_now_and_then() -> None:
         (MqttSettings(host="0.0.0.0", identity="nowhere"), r"nowhere/authorities\.pem"),
     ],
 )
-def test_the_embedded_broker_speaks_plain_text_with_this_machine_only(settings: MqttSettings, words: str) -> None:
-    """Any other address without certificates ends it at once, with what to add."""
+def test_embedded_broker_rejects_a_non_loopback_address_without_certificates(
+    settings: MqttSettings, words: str
+) -> None:
     with pytest.raises(SettingsError, match=words):
         run(None, settings)

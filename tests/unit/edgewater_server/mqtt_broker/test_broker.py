@@ -1,4 +1,4 @@
-"""The embedded broker in this process, for what takes a minute or much memory outside: half packets and long topics."""
+"""Test the embedded broker in-process, for cases that would need a minute or much memory in a separate process."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ CONNECT = _packet(0x10, _text("MQTT") + b"\x04\x02\x00\x00" + _text("c"))
 
 @contextlib.asynccontextmanager
 async def _broker(**settings: int) -> AsyncIterator[tuple[EmbeddedBroker, asyncio.StreamReader, asyncio.StreamWriter]]:
-    """A broker and one client that is connected."""
+    """Provide a broker and one connected client."""
     broker = EmbeddedBroker(MqttSettings(port=0, **settings), Access(()))  # type: ignore[arg-type]
     await broker.start()
     reader, writer = await asyncio.open_connection("127.0.0.1", broker.port)
@@ -55,8 +55,8 @@ async def _broker(**settings: int) -> AsyncIterator[tuple[EmbeddedBroker, asynci
 
 
 @pytest.mark.slow
-def test_a_client_that_stops_within_a_packet_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It says how long its packet is and sends no more of it; with no keep-alive it would stay for ever."""
+def test_client_that_stalls_within_a_packet_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a keep-alive, the connection would otherwise stay open forever."""
     monkeypatch.setattr(mqtt_connection, "_PACKET_TIMEOUT_S", 0.3)
 
     async def story() -> None:
@@ -81,8 +81,7 @@ def test_the_broker_sends_small_packets_without_delay() -> None:
     asyncio.run(story())
 
 
-def test_long_topics_take_no_more_memory_than_long_payloads() -> None:
-    """Names of topics count where messages are retained, and wait; a filter has its bound, and is refused beyond it."""
+def test_long_topics_count_against_memory_limits_and_long_filters_are_rejected() -> None:
 
     async def story() -> None:
         async with _broker(retained_bytes_max=300_000) as (broker, reader, writer):
@@ -100,8 +99,7 @@ def test_long_topics_take_no_more_memory_than_long_payloads() -> None:
     asyncio.run(story())
 
 
-def test_certificates_that_did_not_change_change_nothing(tmp_path: Path) -> None:
-    """The port that was opened goes on, and nobody has to show a certificate again."""
+def test_reload_without_changed_certificates_keeps_the_server_and_its_clients(tmp_path: Path) -> None:
     Authority().identity(tmp_path, "service:mqtt", hosts=["127.0.0.1"])
 
     async def story() -> None:
@@ -114,8 +112,7 @@ def test_certificates_that_did_not_change_change_nothing(tmp_path: Path) -> None
     asyncio.run(story())
 
 
-def test_who_does_not_come_in_is_told_why(tmp_path: Path) -> None:
-    """A wrong password and a missing one have answers of their own, which devices show."""
+def test_missing_and_wrong_passwords_get_different_connack_codes(tmp_path: Path) -> None:
     Authority().identity(tmp_path, "service:mqtt", hosts=["127.0.0.1"])
     password = add_sensor(tmp_path / "passwords", "plug")
     settings = MqttSettings(

@@ -1,4 +1,4 @@
-"""What the broker says of a client that did not come in."""
+"""Test the broker's explanations of failed TLS handshakes."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from edgewater_server.mqtt_broker.handshake_errors import reason_of
     ("code", "words"),
     [(9, "not valid yet; our clock says"), (10, "has expired"), (20, "from another CA"), (23, "was revoked")],
 )
-def test_what_is_wrong_with_a_certificate(code: int, words: str) -> None:
-    """By OpenSSL's codes (x509_vfy.h)."""
+def test_openssl_verification_codes_are_explained(code: int, words: str) -> None:
     error = ssl.SSLCertVerificationError(1, "certificate verify failed")
     error.verify_code = code
     assert words in reason_of(error)

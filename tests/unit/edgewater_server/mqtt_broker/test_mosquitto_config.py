@@ -1,4 +1,4 @@
-"""Mosquitto's generated configuration."""
+"""Test the generated Mosquitto configuration."""
 
 from __future__ import annotations
 
@@ -14,13 +14,12 @@ from tests.kit.certificates import Authority
 
 
 def lines(settings: MosquittoSettings) -> dict[str, str]:
-    """Option -> value."""
+    """Return the generated configuration as a dict of options and values."""
     text = mosquitto_configuration(settings)
     return dict(line.split(" ", 1) for line in text.splitlines() if not line.startswith("#"))
 
 
-def test_what_every_configuration_we_ship_must_say() -> None:
-    """No Nagle delay, no persistence, bounded queues, and only this machine."""
+def test_default_configuration_has_nodelay_no_persistence_bounded_queues_and_loopback() -> None:
     found = lines(MosquittoSettings(port=1884))
     assert found["set_tcp_nodelay"] == "true"
     assert found["persistence"] == "false"
@@ -31,18 +30,15 @@ def test_what_every_configuration_we_ship_must_say() -> None:
     assert "user" not in found
 
 
-def test_the_largest_batch_fits_the_packet_limit() -> None:
-    """max_packet_size leaves room for the topic and MQTT's header beside the largest message."""
+def test_packet_limit_fits_the_largest_batch_with_topic_and_header() -> None:
     assert int(lines(MosquittoSettings())["max_packet_size"]) > BATCH_BYTES_MAX + HEADER_BYTES_MAX + 1024
 
 
-def test_a_system_user_is_named_when_asked_for() -> None:
-    """Tests that run as root name `root`, so that a temporary folder can be read."""
+def test_user_setting_is_written_when_given() -> None:
     assert lines(MosquittoSettings(user="root"))["user"] == "root"
 
 
-def test_anonymous_clients_and_plain_text_from_other_machines_are_refused() -> None:
-    """An open broker, or a password without TLS, on all addresses is an error that says what to do."""
+def test_anonymous_or_plain_text_access_from_other_machines_is_rejected() -> None:
     with pytest.raises(SettingsError, match=r"allow_anonymous .* 0\.0\.0\.0 .* 127\.0\.0\.1"):
         mosquitto_configuration(MosquittoSettings(host="0.0.0.0"))
     named = {"host": "0.0.0.0", "allow_anonymous": False, "password_file": "p"}
@@ -52,14 +48,13 @@ def test_anonymous_clients_and_plain_text_from_other_machines_are_refused() -> N
     assert (found["allow_anonymous"], found["password_file"], found["tls_version"]) == ("false", "p", "tlsv1.2")
 
 
-def test_names_of_an_acl_are_proven() -> None:
-    """Without a password_file Mosquitto would believe whatever a client calls itself."""
+def test_acl_without_a_password_file_gets_an_empty_one() -> None:
+    """Without a password_file, Mosquitto would accept any user name that a client claims."""
     assert "\npassword_file /dev/null\n" in mosquitto_configuration(MosquittoSettings(acl_file="a"))
     assert "password_file" not in lines(MosquittoSettings())
 
 
-def test_an_identity_brings_tls_certificates_and_rules(tmp_path: Path) -> None:
-    """One folder names everything; what is missing in it, or contradicts it, is an error with the next step."""
+def test_identity_enables_mutual_tls_and_the_acl_and_is_validated(tmp_path: Path) -> None:
     folder = Authority().identity(tmp_path, "service:mqtt")
     with pytest.raises(SettingsError, match=rf"edgewater mqtt acl > {tmp_path}/acl"):
         mosquitto_configuration(MosquittoSettings(identity=str(folder)))
@@ -97,7 +92,6 @@ def test_an_identity_brings_tls_certificates_and_rules(tmp_path: Path) -> None:
         ({"cert_file": "c", "key_file": "k", "require_certificate": True}, "needs ca_file"),
     ],
 )
-def test_half_a_configuration_is_an_error(wrong: dict[str, object], words: str) -> None:
-    """Instead of a broker that nobody can use, or that takes everybody."""
+def test_incomplete_settings_are_rejected(wrong: dict[str, object], words: str) -> None:
     with pytest.raises(SettingsError, match=words):
         mosquitto_configuration(MosquittoSettings(**wrong))  # type: ignore[arg-type]

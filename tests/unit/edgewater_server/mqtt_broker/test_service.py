@@ -1,4 +1,4 @@
-"""The broker's process: what it looks at while it serves."""
+"""Test the main loop of `edgewater mqtt run`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ from edgewater_server.mqtt_broker.broker import EmbeddedBroker
 from edgewater_server.mqtt_broker.settings import MqttSettings
 
 
-def test_it_looks_at_certificates_and_passwords_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And says how it is, until it is told to end."""
+def test_service_reloads_certificates_and_passwords_and_writes_its_status_until_stopped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     looks: Counter[str] = Counter()
 
     async def follow_identity(_: EmbeddedBroker) -> None:

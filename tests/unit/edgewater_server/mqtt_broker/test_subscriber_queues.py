@@ -1,4 +1,4 @@
-"""The embedded broker's outbox and topic cache, without a network."""
+"""Test the embedded broker's subscriber queues and subscriber cache, without a network."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TOPIC = b"\x00\x01t"
 
 
 class Stream:
-    """A writing side that keeps what it is given; `buffered` bytes wait until the test lets them go."""
+    """A fake connection that records packets. It reports `buffered` bytes as unsent until the test releases them."""
 
     def __init__(self) -> None:
         self.packets: list[bytes] = []
@@ -25,20 +25,17 @@ class Stream:
         self.drained = asyncio.Event()
 
     def write(self, data: bytes) -> None:
-        """Keep a packet."""
         self.packets.append(data)
 
     def waiting(self) -> int:
-        """What the test says."""
         return self.buffered
 
     async def drain(self) -> None:
-        """Wait for the test."""
         await self.drained.wait()
 
 
 class Time:
-    """Seconds that a test sets."""
+    """A clock that the test sets."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -48,7 +45,7 @@ class Time:
 
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run with a deadline."""
+    """Run a coroutine with a timeout."""
 
     async def bounded() -> T:
         async with asyncio.timeout(DEADLINE_S):
@@ -58,7 +55,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 def packet_ids(stream: Stream) -> list[int]:
-    """Packet ids of QoS 1 packets with a topic of one letter and a short payload."""
+    """Return the ids of the recorded packets, which must have QoS 1, a one-letter topic and a short payload."""
     return [int.from_bytes(packet[5:7], "big") for packet in stream.packets]
 
 
@@ -80,8 +77,7 @@ def packet_ids(stream: Stream) -> list[int]:
         ("a/b", "b/a", False),
     ],
 )
-def test_matching_follows_the_standard(topic: str, topic_filter: str, expected: bool) -> None:
-    """The examples of MQTT 3.1.1 section 4.7 and the cases around them."""
+def test_topic_matching_follows_mqtt_3_1_1_section_4_7(topic: str, topic_filter: str, expected: bool) -> None:
     assert matches(topic, topic_filter) is expected
 
 
@@ -89,18 +85,15 @@ def test_matching_follows_the_standard(topic: str, topic_filter: str, expected: 
     ("payload_bytes", "expected"),
     [(0, b"\x32\x05\x00\x01t\x00\x07"), (122, b"\x32\x7f\x00\x01t\x00\x07"), (123, b"\x32\x80\x01\x00\x01t\x00\x07")],
 )
-def test_the_head_of_a_publish_packet(payload_bytes: int, expected: bytes) -> None:
-    """The remaining length changes to two bytes at 128 (MQTT 3.1.1 section 2.2.3)."""
+def test_publish_header_uses_two_length_bytes_from_128(payload_bytes: int, expected: bytes) -> None:
     assert publish_head(TOPIC, payload_bytes, 1, 7, False) == expected
 
 
-def test_a_head_of_qos_0_has_no_packet_id_and_retain_is_a_flag() -> None:
-    """QoS 0 and retained: first byte 0x31, then length and topic only."""
+def test_publish_header_for_qos_0_has_no_packet_id_and_sets_the_retain_flag() -> None:
     assert publish_head(TOPIC, 1, 0, 0, True) == b"\x31\x04\x00\x01t"
 
 
-def test_each_subscriber_comes_once_with_its_greatest_qos() -> None:
-    """Overlapping filters of one subscriber are one delivery."""
+def test_overlapping_filters_give_one_delivery_with_the_highest_qos() -> None:
     cache: TopicCache[str] = TopicCache()
     one, two = "one", "two"
     subscriptions = {"a/+": [(one, 0), (two, 1)], "#": [(one, 1)], "c": [(two, 1)]}
@@ -109,8 +102,7 @@ def test_each_subscriber_comes_once_with_its_greatest_qos() -> None:
     assert sorted(cache.subscribers("a/b", subscriptions)) == [("one", 1), ("two", 1)]
 
 
-def test_the_cache_answers_as_before_until_a_subscription_changes() -> None:
-    """One to another topic changes nothing for this one; one with wildcards may be to any, until it is gone."""
+def test_cached_subscribers_are_used_until_a_matching_subscription_changes() -> None:
     cache: TopicCache[str] = TopicCache()
     subscriptions = {"a": [("one", 1)], "#": [("two", 1)]}
     assert cache.subscribers("a", {}) == ()
@@ -124,8 +116,7 @@ def test_the_cache_answers_as_before_until_a_subscription_changes() -> None:
     assert cache.subscribers("a", subscriptions) == (("one", 1),)
 
 
-def test_a_subscriber_that_keeps_up_gets_messages_at_once() -> None:
-    """Nothing waits while few are in flight and the connection takes what it is given."""
+def test_subscriber_that_keeps_up_gets_messages_without_queueing() -> None:
 
     async def story() -> None:
         stream = Stream()
@@ -138,8 +129,7 @@ def test_a_subscriber_that_keeps_up_gets_messages_at_once() -> None:
     run(story())
 
 
-def test_messages_beyond_the_window_wait_for_acknowledgements_in_order() -> None:
-    """With two in flight the third waits until one is acknowledged; QoS 0 keeps its place in the line."""
+def test_messages_beyond_the_in_flight_limit_wait_in_order() -> None:
 
     async def story() -> None:
         stream = Stream()
@@ -160,8 +150,7 @@ def test_messages_beyond_the_window_wait_for_acknowledgements_in_order() -> None
     run(story())
 
 
-def test_packet_ids_skip_those_in_flight_when_they_come_round() -> None:
-    """After 65535 comes 1, unless 1 is still unacknowledged; 0 is never used."""
+def test_packet_ids_wrap_around_and_skip_those_in_flight() -> None:
 
     async def story() -> None:
         stream = Stream()
@@ -176,8 +165,7 @@ def test_packet_ids_skip_those_in_flight_when_they_come_round() -> None:
     run(story())
 
 
-def test_a_full_outbox_lets_its_publisher_on_when_there_is_room() -> None:
-    """`space` returns true as soon as what waited has gone out."""
+def test_full_queue_releases_its_publisher_once_there_is_space() -> None:
 
     async def story() -> None:
         stream = Stream()
@@ -198,8 +186,7 @@ def test_a_full_outbox_lets_its_publisher_on_when_there_is_room() -> None:
     run(story())
 
 
-def test_a_topic_of_slashes_costs_little() -> None:
-    """Held against 2,000 filters, as a bridge of some shards has them, it is split only as far as each filter goes."""
+def test_matching_a_topic_with_many_levels_against_many_filters_is_fast() -> None:
     levels = []
 
     class Topic(str):
@@ -217,8 +204,7 @@ def test_a_topic_of_slashes_costs_little() -> None:
     assert max(levels) <= 5
 
 
-def test_the_bound_is_in_bytes_too() -> None:
-    """An outbox with 64 KiB waiting is full."""
+def test_queue_is_full_at_its_byte_limit() -> None:
 
     async def story() -> None:
         stream = Stream()
@@ -233,8 +219,7 @@ def test_the_bound_is_in_bytes_too() -> None:
     run(story())
 
 
-def test_a_subscriber_that_takes_nothing_in_time_is_given_up() -> None:
-    """`space` returns false once `stall_timeout_s` has passed since the last progress, not since long before."""
+def test_stalled_subscriber_times_out_counting_from_its_last_progress() -> None:
 
     async def story() -> None:
         stream, clock = Stream(), Time()
@@ -252,8 +237,7 @@ def test_a_subscriber_that_takes_nothing_in_time_is_given_up() -> None:
     run(story())
 
 
-def test_closing_frees_what_waits_and_everybody_who_waits() -> None:
-    """After `close` a waiting publisher goes on, nothing is held, and further messages are ignored."""
+def test_close_discards_messages_and_releases_waiting_publishers() -> None:
 
     async def story() -> None:
         stream = Stream()
