@@ -110,7 +110,7 @@ class TestWhatIsRefused:
         ("query", "why"),
         [
             ("SELECT now() AS at FROM readings", r"now\(\) is not deterministic; use ts"),
-            ("SELECT current_date AS day FROM readings", "current_date is another one"),
+            ("SELECT current_date AS day FROM readings", "current_date is not deterministic"),
             ("SELECT vale FROM readings", "did you mean value"),
             ("SELECT 1; SELECT 2", "one SELECT"),
             ("DELETE FROM readings", "one SELECT"),
