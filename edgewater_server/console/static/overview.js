@@ -47,7 +47,7 @@ live((now) => {
 
   $("#flow").hidden = first || !runs;
   fill("#hops",
-    hop("Devices", "sending", num(devices.known), devices.known === 1 ? "device" : "devices", null, devices.backlog_batches > 3 * devices.with_backlog ? `${num(devices.backlog_batches)} batches are queued on ${count(devices.with_backlog, "device")}` : "No backlog"),
+    hop("Devices", "data sources", num(devices.known), devices.known === 1 ? "device" : "devices", null, devices.backlog_batches > 3 * devices.with_backlog ? `${num(devices.backlog_batches)} batches are queued on ${count(devices.with_backlog, "device")}` : "No backlog"),
     hop("Log", "message log", perSecond(log.rows_per_s), "rows/s", log.past, "Stored durably"),
     hop("Lake", "can be queried", perSecond(lake.rows_per_s), "rows/s", lake.past, [lake.behind > 100 ? `${short(lake.behind)} batches behind` : "Up to date", lake.dead_letters ? [", ", h("a", { href: "jobs.html" }, count(lake.dead_letters, "dead letter"))] : ""]));
 
