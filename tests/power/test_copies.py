@@ -1,7 +1,8 @@
-"""A cloned device (one name, two spools alive) and a restored spool (an old image of the disk), with real processes.
+"""Test a cloned device (two live spools with one name) and a spool restored from an old disk image, with real
+processes.
 
-Nothing that either disk holds is lost or doubled, and a person is told: in the agent's status, and by its report in the
-bridge's, where `edgewater status` looks.
+No data on either disk may be lost or duplicated. The problem must appear in the agent's status and in the bridge's
+status, which `edgewater status` reads.
 """
 
 from __future__ import annotations
@@ -67,8 +68,7 @@ def _landed_once(chain: Chain, *spools: Path) -> int:
 
 
 @pytest.mark.long
-def test_a_cloned_device(tmp_path: Path) -> None:
-    """The image of a running device is started beside it under its name."""
+def test_cloned_device_is_reported_and_loses_or_duplicates_nothing(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services, running_chain(services, tmp_path, [DEVICE]) as chain:
         original = chain.agents[DEVICE]
         until(lambda: _rows(original) > 200, what="rows")
@@ -95,8 +95,7 @@ def test_a_cloned_device(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_restored_spool(tmp_path: Path) -> None:
-    """A device goes on, then gets an old image of its disk back."""
+def test_spool_restored_from_an_old_image_is_reported_and_loses_or_duplicates_nothing(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services, running_chain(services, tmp_path, [DEVICE]) as chain:
         agent, bridge = chain.agents[DEVICE], chain.products["bridge"]
         until(lambda: _rows(agent) > 200, what="rows")

@@ -1,4 +1,4 @@
-"""Damaged bytes on the disk: flipped bits and torn ends are found out or do no harm, and are never taken for data."""
+"""Flipped bits and torn writes on disk must be detected or harmless. They must never be read as valid data."""
 
 from __future__ import annotations
 
@@ -101,8 +101,7 @@ def _fate(directory: Path, held: Messages, told: dict[int, int]) -> str:
 
 
 @pytest.mark.long
-def test_a_flipped_bit_in_the_spool_is_found_or_harmless(disks: Path, seed: int) -> None:
-    """FLIPS bits, one at a time, in the database and in its write-ahead log."""
+def test_flipped_bit_in_the_spool_is_detected_or_harmless(disks: Path, seed: int) -> None:
     held, told = _spool_of(disks)
     assert len(held) > BATCHES - 10
     generator = random.Random(seed)
@@ -122,8 +121,7 @@ def test_a_flipped_bit_in_the_spool_is_found_or_harmless(disks: Path, seed: int)
     assert not silent, "\n".join(text[:300] for text in silent)
 
 
-def test_a_last_seq_that_is_far_too_high_is_one_skip_record(disks: Path) -> None:
-    """What no batch is there for is told in one piece, however much it seems to be."""
+def test_spool_with_a_far_too_high_last_seq_sends_one_skip_record(disks: Path) -> None:
     held, told = _spool_of(disks)
     with contextlib.closing(sqlite3.connect(disks / "spool" / FILE_NAME)) as database, database:
         database.execute(
@@ -132,10 +130,10 @@ def test_a_last_seq_that_is_far_too_high_is_one_skip_record(disks: Path) -> None
     assert _fate(disks / "spool", held, told) == "skip record"
 
 
-def test_a_damaged_write_ahead_log_loses_its_end_and_no_more(disks: Path, seed: int) -> None:
-    """SQLite takes the log up to the first frame that is not whole: what is left is a prefix, with nothing wrong in it.
-
-    A flipped bit is told when it cost anything; a log cut short, as power loss leaves it, is not damaged."""
+def test_corrupt_write_ahead_log_loses_only_its_tail(disks: Path, seed: int) -> None:
+    """SQLite reads the log up to the first invalid frame. A flipped bit is reported if it lost data. A log truncated by
+    power loss does not count as corrupt.
+    """
     spool = open_spool(disks / "open")
     values = []
     for number in range(20):
@@ -167,9 +165,8 @@ def test_a_damaged_write_ahead_log_loses_its_end_and_no_more(disks: Path, seed: 
 
 
 @pytest.mark.long
-def test_a_spool_torn_at_every_byte_of_its_last_record(disks: Path, seed: int) -> None:
-    """Cut there, or with one bit of that byte flipped: the batches before it are there, it is not, and a flipped bit is
-    told. Pages of 512 bytes, so that a record is short."""
+def test_spool_torn_at_any_byte_of_its_last_record_keeps_earlier_batches(disks: Path, seed: int) -> None:
+    """Pages of 512 bytes keep the record short."""
     (disks / "open").mkdir()
     with contextlib.closing(sqlite3.connect(disks / "open" / FILE_NAME)) as database:
         database.execute("PRAGMA page_size = 512")
@@ -244,8 +241,7 @@ def _read(directory: Path) -> tuple[list[bytes], str]:
 
 
 @pytest.mark.long
-def test_a_flipped_bit_in_a_segment_is_found_or_harmless(disks: Path, seed: int) -> None:
-    """FLIPS bits in segments and seals: whoever reads gets what was written, up to where the damage is found."""
+def test_flipped_bit_in_a_segment_is_detected_or_harmless(disks: Path, seed: int) -> None:
     batches = _segments(disks / "t-0")
     assert len(batches) == 30
     generator = random.Random(seed)
@@ -266,8 +262,7 @@ def test_a_flipped_bit_in_a_segment_is_found_or_harmless(disks: Path, seed: int)
     print(f"figure: log: {FLIPS} bits flipped: {dict(fates)}, 0 silent")
 
 
-def test_a_segment_torn_at_every_byte_of_its_last_batch(disks: Path, seed: int) -> None:
-    """And with a flipped byte behind the cut: all batches before it are there, and appending goes on."""
+def test_segment_torn_at_any_byte_of_its_last_batch_keeps_earlier_batches(disks: Path, seed: int) -> None:
     batches = _segments(disks / "t-0")
     last = max(path for path in (disks / "t-0").glob("*.log") if path.stat().st_size)
     for seal in (disks / "t-0").glob("*.seal"):
@@ -308,8 +303,7 @@ def _folded(directory: Path, through: int) -> LogState:
     return log_state
 
 
-def test_damage_in_the_transaction_log_is_refused(disks: Path, seed: int) -> None:
-    """FLIPS bits in records and checkpoints, the last record torn at every byte: refused by name, or unread."""
+def test_corrupt_transaction_log_file_is_rejected_by_name_or_never_read(disks: Path, seed: int) -> None:
     whole = encode_checkpoint(_transactions(disks / "lake"))
     generator = random.Random(seed)
     records = sorted((disks / "lake" / "transactions").rglob("*.json"))

@@ -1,6 +1,6 @@
-"""Disks that are full, really: tmpfs of a few MiB under the spool, the log and the lake, with real processes.
+"""Fill small tmpfs file systems under the spool, the Kafka log and the lake, with real processes.
 
-Each says so where `edgewater status` looks, nothing accepted is lost, and work goes on when there is room.
+Each component must report the full disk in its status, lose no accepted data and resume when there is space.
 """
 
 from __future__ import annotations
@@ -44,10 +44,9 @@ def _says_full(status: Callable[[], dict[str, Any] | None], who: str) -> str:
 
 
 @pytest.mark.long
-def test_full_disks_of_spool_log_and_lake(
+def test_full_disk_under_spool_log_or_lake_is_reported_and_loses_nothing(
     tmp_path: Path, mounted: Callable[[Path, str], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One after the other under load; at the end the lake equals the ledger."""
     monkeypatch.setenv("KNOWN_ROWS", "100")
     log_disk = mounted(tmp_path / "log", "64m")
     lake_disk = mounted(tmp_path / "lake", "64m")

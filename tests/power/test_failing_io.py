@@ -1,7 +1,7 @@
-"""Fail the N-th call that reaches the disk, for N = 1, 2, 3 ... until a run passes without reaching it.
+"""Fail the Nth disk call, for N = 1, 2, 3 and so on, until a run makes fewer than N calls.
 
-Once with an I/O error at that call only, once with a full disk from that call on. At every N the error says what and
-where, nothing promised is lost when the process dies then or goes on, and all works again with the disk.
+Each N is tried with a single I/O error and with a disk that stays full. The error must say what failed and where. No
+acknowledged data may be lost, whether the process dies or continues, and work must resume when the disk recovers.
 """
 
 from __future__ import annotations
@@ -44,16 +44,15 @@ def _say(what: str, tally: Tally) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(("number", "once"), HOW)
-def test_the_spool_at_every_call(disks: Path, number: int, *, once: bool) -> None:
-    """Opening, appending, trimming, closing."""
+def test_spool_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, *, once: bool) -> None:
     tally = fail_each_call(SpoolWorld, 1, disks, number=number, once=once, steps=12, errors=(EdgewaterError,))
     _say("spool", tally)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("number", "once"), HOW)
-def test_the_log_at_every_call(disks: Path, number: int, *, once: bool) -> None:
-    """Appending, syncing, rolling, compacting, topics. The log's callers map OSErrors; the world sees them raw."""
+def test_kafka_log_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, *, once: bool) -> None:
+    """The log's callers translate OSError, so this test sees the raw errors."""
     errors = (EdgewaterError, ProtocolError, OSError)
     tally = fail_each_call(LogWorld, 36, disks, number=number, once=once, steps=16, errors=errors)
     _say("log", tally)
@@ -61,8 +60,7 @@ def test_the_log_at_every_call(disks: Path, number: int, *, once: bool) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(("number", "once"), HOW)
-def test_the_lake_at_every_call(disks: Path, number: int, *, once: bool) -> None:
-    """Preparing, deciding, applying, publishing on a local disk."""
+def test_lake_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, *, once: bool) -> None:
     tally = fail_each_call(
         LakeWorld, 1, disks, number=number, once=once, steps=3, errors=(EdgewaterError,), stepless=_STEPLESS
     )
@@ -80,8 +78,9 @@ def _until_done(step: Callable[[], T]) -> T:
 
 @pytest.mark.long
 @pytest.mark.parametrize("answer_lost", [False, True], ids=["not done", "done, answer lost"])
-def test_the_lake_at_every_verb_of_a_store(disks: Path, monkeypatch: pytest.MonkeyPatch, *, answer_lost: bool) -> None:
-    """Every verb of the store fails in its turn, before it was done or after; each transaction lands once."""
+def test_lake_commits_each_transaction_once_when_any_store_operation_fails(
+    disks: Path, monkeypatch: pytest.MonkeyPatch, *, answer_lost: bool
+) -> None:
     failed = []
     for nth in itertools.count(1):
         stores: list[FailingStorage] = []
@@ -111,8 +110,7 @@ def test_the_lake_at_every_verb_of_a_store(disks: Path, monkeypatch: pytest.Monk
     assert {what.partition(" ")[0] for what in failed} >= set(VERBS) - {"delete", "size"}
 
 
-def test_what_a_clear_error_is(tmp_path: Path) -> None:
-    """It names what failed and the next step; a path in it, and some length, are not enough."""
+def test_error_clarity_check_requires_what_failed_and_a_next_step(tmp_path: Path) -> None:
     failed = [f"{tmp_path}/log/a-0/0.log", f"{tmp_path}/log/catalog.sqlite-journal"]
     full = OSError(errno.ENOSPC, "No space left on device", failed[0])
     for clear in (shown(full), "append to a-0 failed; check the disk", "catalog.sqlite is full: free some space"):
@@ -126,8 +124,7 @@ def test_what_a_clear_error_is(tmp_path: Path) -> None:
             check_text(text, failed, tmp_path)
 
 
-def test_the_failure_of_a_database_is_named(disks: Path) -> None:
-    """What the log says of it names the file."""
+def test_database_failure_message_names_the_file(disks: Path) -> None:
     with pytest.raises(OSError, match=r"catalog.sqlite cannot be written"):
         raise OSError(_refusal(disks))
 

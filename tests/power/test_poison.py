@@ -1,5 +1,8 @@
-"""Poison through the real chain: each message lands right or is a dead letter with payload, reason, topic and offset,
-and the stream behind it goes on."""
+"""Send malformed messages through real MQTT, bridge, Kafka and worker processes.
+
+Each must be written correctly or become a dead letter with payload, reason, topic and offset. Later messages must still
+arrive.
+"""
 
 from __future__ import annotations
 
@@ -101,9 +104,7 @@ def _query(directory: Path, sql: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.long
-def test_poison_lands_right_or_is_a_dead_letter(tmp_path: Path) -> None:
-    """Corrupt bytes, unknown versions, wrong schemas, too much, strange numbers, bad text, far times: over MQTT, the
-    bridge, the log and the worker, into the lake."""
+def test_poison_message_is_written_correctly_or_dead_lettered(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         run_dir = services.directory / "run"
         address = ("--bootstrap-servers", services.bootstrap_servers, "--run-dir", str(run_dir))

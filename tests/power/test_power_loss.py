@@ -1,8 +1,8 @@
-"""Loss of power, not only of the process: what was not synced may be gone, torn or damaged, and nothing accepted is.
+"""Simulate power loss. Unsynced data may be missing, torn or corrupt, but accepted data must survive.
 
-The file layer of `tests.kit.power_disk` stands below the unmodified product. For what SQLite does with its own files
-its guarantees are those of https://www.sqlite.org/atomiccommit.html (rollback journal) and https://www.sqlite.org/wal.html
-(write-ahead log, synchronous=FULL): they are relied on, and tried here with the same rules.
+The unmodified product runs on the file layer in `tests.kit.power_disk`. The same rules are applied to SQLite's files,
+whose guarantees are described at https://www.sqlite.org/atomiccommit.html (rollback journal) and
+https://www.sqlite.org/wal.html (write-ahead log, synchronous=FULL).
 """
 
 from __future__ import annotations
@@ -60,27 +60,24 @@ def _runs(make: Make, first: int, seeds: int, directory: Path, lives: int, steps
     return f"{total.cuts} losses of power in {total.lives} lives, {total.calls} calls: nothing lost, nothing half"
 
 
-def test_nothing_accepted_by_the_spool_is_lost_with_the_power(disks: Path, seed: int) -> None:
-    """The spool, its folder and its groups, over four lives each."""
+def test_spool_keeps_accepted_batches_after_power_loss(disks: Path, seed: int) -> None:
     total = _runs(SpoolWorld, seed, 8, disks, 4, 25)
     print(f"figure: spool: {total}")
 
 
-def test_nothing_acknowledged_by_the_log_is_lost_with_the_power(disks: Path, seed: int) -> None:
-    """Appends, rolls, compaction, deletion, topics, recovery; of what was not acknowledged a prefix."""
+def test_kafka_log_keeps_acknowledged_records_after_power_loss(disks: Path, seed: int) -> None:
     total = _runs(LogWorld, seed, 6, disks, 4, 40)
     print(f"figure: log: {total}")
 
 
 @pytest.mark.long
-def test_nothing_decided_is_lost_with_the_power(disks: Path, seed: int) -> None:
-    """Staging, transaction log, tables: decided rows are there once in all their tables, others in all or none."""
+def test_lake_keeps_committed_transactions_after_power_loss(disks: Path, seed: int) -> None:
     total = _runs(LakeWorld, seed, 3, disks, 3, 10)
     print(f"figure: lake: {total}")
 
 
-def test_commits_forgotten_with_a_topic_do_not_come_back_with_the_power(disks: Path, seed: int) -> None:
-    """Other commits may be lost; these would make groups pass over the first records of the next topic of that name."""
+def test_offsets_deleted_with_a_topic_stay_deleted_after_power_loss(disks: Path, seed: int) -> None:
+    """If they came back, consumer groups would skip the first records of a new topic with the same name."""
     root, generator = disks / "log", random.Random(seed)
     root.mkdir()
     with PowerDisk(root) as disk, watched(root, disk.hook):
@@ -98,10 +95,9 @@ def test_commits_forgotten_with_a_topic_do_not_come_back_with_the_power(disks: P
         left.close()
 
 
-def test_a_table_is_read_after_power_was_lost_within_a_delta_checkpoint(
+def test_table_is_readable_after_power_loss_during_a_delta_checkpoint(
     disks: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Before each call that reaches the disk, several times: what a table is read from is whole or not there."""
     monkeypatch.setattr("lake.tables.delta.COMMITS_BETWEEN_CHECKPOINTS", 3)
     generator, root = random.Random(seed), disks / "lake"
     storage = DirectoryStorage(root)
@@ -156,19 +152,16 @@ def _each_is_needed(make: Make, directory: Path, seeds: int, seeds_max: int, liv
 
 
 @pytest.mark.long
-def test_each_sync_of_the_spool_is_needed(disks: Path) -> None:
-    """Without any one of them something accepted is lost, within a few seeds."""
+def test_spool_loses_data_if_any_sync_is_removed(disks: Path) -> None:
     print(f"figure: spool:\n{_each_is_needed(SpoolWorld, disks, 1, 20, 4, 25)}")
 
 
 @pytest.mark.long
-def test_each_sync_of_the_log_is_needed(disks: Path) -> None:
-    """Without any one of them something acknowledged is lost, or half a thing is seen."""
+def test_kafka_log_loses_or_tears_data_if_any_sync_is_removed(disks: Path) -> None:
     print(f"figure: log:\n{_each_is_needed(LogWorld, disks, 3, 60, 4, 40)}")
 
 
-def test_the_disk_keeps_what_is_synced_and_no_more(tmp_path: Path) -> None:
-    """The layer itself: synced bytes and names stay; of others anything may be there, but nothing that never was."""
+def test_simulated_disk_guarantees_only_synced_bytes_and_names(tmp_path: Path) -> None:
     root = tmp_path / "disk"
     root.mkdir()
     (root / "kept").write_bytes(b"a" * 2000)
@@ -193,8 +186,7 @@ def test_the_disk_keeps_what_is_synced_and_no_more(tmp_path: Path) -> None:
             assert (tmp_path / str(number) / "new").read_bytes() == b"c"
 
 
-def test_a_torn_write_is_part_old_and_part_new() -> None:
-    """At most one bit is neither; equal bytes stay as they are."""
+def test_simulated_torn_write_mixes_old_and_new_bytes() -> None:
     old, new = b"\0" * 4096, b"\0" * 700 + b"\xff" * 2000 + b"\0" * 1396
     seen = set()
     for number in range(300):
@@ -207,8 +199,7 @@ def test_a_torn_write_is_part_old_and_part_new() -> None:
     assert len(seen) > 50
 
 
-def test_a_broken_promise_names_seed_life_and_call(disks: Path) -> None:
-    """What a person needs to repeat it."""
+def test_power_loss_failure_names_the_seed_run_and_call(disks: Path) -> None:
     _, text = seeds_until_found(
         SpoolWorld, disks, first_seed=0, seeds_max=20, lives=3, steps=10, ignore=lambda call: True
     )

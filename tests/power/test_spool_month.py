@@ -1,7 +1,7 @@
-"""A month offline: a hundred times what the spool may hold is offered, and what was dropped is counted and reported.
+"""Simulate a month offline, during which the spool is offered a hundred times its capacity.
 
-Simulated clock, real spool files, restarts in between. When it is online again the skip records go through the worker's
-own step, and the lake's table `skipped` says for each stream exactly what never came.
+The tests use a simulated clock, real spool files and restarts. Afterwards the skip records pass through the worker's
+step, and the `skipped` table must list exactly what each stream lost.
 """
 
 from __future__ import annotations
@@ -116,13 +116,14 @@ def _month(directory: Path, policy: str, bytes_max: int, seed: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("policy", POLICIES)
-def test_a_month_offline(disks: Path, seed: int, policy: str) -> None:
-    """A small spool: never above its bound, each row landed, reported or refused."""
+def test_spool_offline_for_a_month_stays_bounded_and_accounts_for_every_row(
+    disks: Path, seed: int, policy: str
+) -> None:
     _month(disks / "spool", policy, 200_000, seed)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("policy", POLICIES[1:])
-def test_a_month_offline_at_length(disks: Path, seed: int, policy: str) -> None:
-    """500 kB by default; EDGEWATER_SPOOL_BYTES=100000000 offers 10 GB to 100 MB."""
+def test_larger_spool_offline_for_a_month_accounts_for_every_row(disks: Path, seed: int, policy: str) -> None:
+    """The spool holds 500 kB by default. EDGEWATER_SPOOL_BYTES=100000000 offers 10 GB to a 100 MB spool."""
     _month(disks / "spool", policy, int(os.environ.get("EDGEWATER_SPOOL_BYTES", "500000")), seed)

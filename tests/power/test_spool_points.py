@@ -1,4 +1,4 @@
-"""kill -9 while a spool mends what the disk has damaged: whoever reads it next comes to the same."""
+"""Kill a process with SIGKILL while it repairs a corrupt spool. The next reader must reach the same result."""
 
 from __future__ import annotations
 
@@ -25,9 +25,10 @@ def _read(directory: Path, crash: str = "") -> subprocess.CompletedProcess[str]:
     return run(command, env=environment)
 
 
-def test_killed_while_damage_is_mended(disks: Path) -> None:
-    """Seq 3 has other bytes than were written and is told as damaged, once; seq 6 says that it covers what follows it,
-    and is put right. All others are there after each kill."""
+def test_spool_repair_gives_the_same_result_after_a_kill(disks: Path) -> None:
+    """Seq 3 has corrupt bytes and is reported once. Seq 6 wrongly claims to cover later batches and is corrected. All
+    other batches survive each kill.
+    """
     spool = open_spool(disks)
     accepted(spool, *(batch(float(number)) for number in range(1, BATCHES + 1)))
     spool.close()

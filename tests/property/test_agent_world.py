@@ -1,4 +1,4 @@
-"""Sender, spool and uplink against the dedup state, with seeded faults in the network and at both ends."""
+"""The sender, spool and uplink run against the deduplicator, with seeded faults in the network and at both ends."""
 
 from __future__ import annotations
 
@@ -21,9 +21,7 @@ DAY_S = 86_400.0
 
 
 @pytest.mark.parametrize("round_", range(SEEDS))
-def test_everything_accepted_is_folded_exactly_once(tmp_path: Path, seed: int, round_: int) -> None:
-    """Whatever is lost, doubled, reordered, cut, killed, copied or restored: what a spool accepted is deduplicated
-    once, as it was accepted, and nothing is trimmed before."""
+def test_uplink_delivers_every_accepted_batch_exactly_once_under_faults(tmp_path: Path, seed: int, round_: int) -> None:
     world = World(tmp_path, seed + round_, SpoolSettings(ledger=True, compress=False))
     for _ in range(STEPS):
         world.step()
@@ -36,9 +34,9 @@ def test_everything_accepted_is_folded_exactly_once(tmp_path: Path, seed: int, r
 
 @pytest.mark.parametrize("round_", range(SEEDS // 2))
 @pytest.mark.parametrize("policy", ["drop-oldest", "drop-lowest-priority"])
-def test_an_overflowing_spool_tells_what_it_dropped(tmp_path: Path, seed: int, policy: str, round_: int) -> None:
-    """With a spool that is far too small: each accepted batch is deduplicated as it was, or covered by a skip record
-    once."""
+def test_overflowing_spool_delivers_each_batch_or_covers_it_with_one_skip_record(
+    tmp_path: Path, seed: int, policy: str, round_: int
+) -> None:
     settings = SpoolSettings(bytes_max=16_000, policy=policy, ledger=True, compress=False)
     world = World(tmp_path, seed + round_, settings)
     for _ in range(STEPS):
@@ -65,8 +63,7 @@ def _deduplicated(world: World) -> None:
     assert world.bridge.accepted == ledger
 
 
-def test_rows_of_low_priority_may_wait_for_months(tmp_path: Path, seed: int) -> None:
-    """The link is full with important rows, and the device restarted daily: what waits behind them lands at last."""
+def test_low_priority_rows_arrive_after_months_behind_a_saturated_link(tmp_path: Path, seed: int) -> None:
     world = World(tmp_path, seed, SpoolSettings(ledger=True), faults=0.0)
     world.device.sender.turn([Submitted(0, batch(0.5, priority=3))])
     for day in range(33):
@@ -101,9 +98,9 @@ _ACKNOWLEDGE = Uplink._acknowledge
 
 
 @pytest.mark.parametrize("broken", [_trim_what_was_sent, _any_answer_is_progress])
-def test_the_world_finds_a_broken_rule(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, broken: Any) -> None:
-    """Trimming on anything but an acknowledgement, or a stall timer that any message resets, fails within a few
-    seeds."""
+def test_simulation_fails_when_the_trim_or_stall_rule_is_broken(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, broken: Any
+) -> None:
     monkeypatch.setattr(Uplink, "_acknowledge", broken)
 
     def fails(seed: int) -> bool:

@@ -1,4 +1,4 @@
-"""Columns to Arrow: whatever is encoded comes out equal, and whatever bytes come in, a step of the worker survives."""
+"""Property tests for converting wire columns to Arrow, with valid values and with arbitrary bytes."""
 
 from __future__ import annotations
 
@@ -56,8 +56,9 @@ def _same(left: Any, right: Any) -> bool:
 
 @pytest.mark.slow
 @given(batches_of_values())
-def test_any_columns_come_out_equal(drawn: tuple[dict[str, str], list[dict[str, list[Any]]]]) -> None:
-    """encode -> wire -> Arrow gives every value of every batch back, in order, with its place."""
+def test_arrow_conversion_preserves_values_and_order_of_any_columns(
+    drawn: tuple[dict[str, str], list[dict[str, list[Any]]]],
+) -> None:
     columns, values = drawn
     batches = []
     for seq, batch in enumerate(values, 1):
@@ -84,10 +85,9 @@ def test_any_columns_come_out_equal(drawn: tuple[dict[str, str], list[dict[str, 
     names=st.lists(TEXT, max_size=3),
     validity=st.one_of(st.none(), st.binary(min_size=1, max_size=1)),
 )
-def test_any_buffers_are_arrow_or_an_error(
+def test_arbitrary_text_buffers_give_a_valid_table_or_decode_error(
     *, kind: str, rows: int, data: bytes, width: int, names: list[str], validity: bytes | None
 ) -> None:
-    """Text columns of arbitrary offsets, codes and bitmaps become a table that Arrow finds valid, or a DecodeError."""
     if width:
         buffers: tuple[bytes, ...] = (data[: rows * width].ljust(rows * width, b"\0"),)
         column = Column("c", "dictionary", rows, validity, buffers, tuple(names), width)
@@ -132,9 +132,7 @@ def poison(draw: st.DrawFn) -> bytes:
 
 
 @given(st.lists(poison(), max_size=6))
-def test_any_bytes_land_or_become_dead_letters(messages: list[bytes]) -> None:
-    """A step over arbitrary messages never fails; the good batch before them lands, what is accepted but cannot land is
-    a dead letter."""
+def test_worker_step_writes_or_dead_letters_arbitrary_messages_without_failing(messages: list[bytes]) -> None:
     job = Job("readings")
     job.step(stream="readings", table="readings")(lambda rows: rows)
     records = records_of(0, [readings_message("pi", 1), *messages])

@@ -1,4 +1,4 @@
-"""The dedup state: any duplication and reordering of a log gives each batch once."""
+"""Property tests for the deduplicator: each batch is accepted once, however records are duplicated or reordered."""
 
 from __future__ import annotations
 
@@ -49,8 +49,7 @@ records = st.lists(
 
 
 @given(records)
-def test_each_seq_is_covered_once_and_in_order(found: list[tuple[str, int, int, int, bool]]) -> None:
-    """Whatever is in the log, the newly covered ranges of an epoch are 1..w without a gap or an overlap."""
+def test_dedup_covers_each_seq_once_and_in_order_for_any_log(found: list[tuple[str, int, int, int, bool]]) -> None:
     dedup = PartitionDedup(0, TABLE)
     covered: dict[tuple[str, int], int] = {}
     for offset, (device, epoch, seq, span, is_skip) in enumerate(found):
@@ -67,8 +66,7 @@ def test_each_seq_is_covered_once_and_in_order(found: list[tuple[str, int, int, 
 
 
 @given(st.integers(0, 1 << 32))
-def test_a_sender_that_repeats_everything_gets_each_batch_in_once(seed: int) -> None:
-    """A log with every batch appended in order at least once, between any duplicates, deduplicates to all of them."""
+def test_dedup_accepts_each_batch_once_among_any_duplicates(seed: int) -> None:
     generator = random.Random(seed)
     count = generator.randint(1, 12)
     log = [generator.randint(1, count) for _ in range(30)]
@@ -84,10 +82,9 @@ def test_a_sender_that_repeats_everything_gets_each_batch_in_once(seed: int) -> 
 
 
 @given(records, st.integers(0, 120))
-def test_a_restored_state_goes_on_exactly_as_the_original(
+def test_dedup_state_restored_at_any_record_behaves_like_the_original(
     found: list[tuple[str, int, int, int, bool]], cut: int
 ) -> None:
-    """Saving and restoring at any record changes no later verdict and no byte of the state."""
     dedup = PartitionDedup(0, TABLE)
     other = dedup
     for offset, (device, epoch, seq, span, is_skip) in enumerate(found):
@@ -102,10 +99,9 @@ def test_a_restored_state_goes_on_exactly_as_the_original(
 
 @pytest.mark.slow
 @given(records, st.lists(st.booleans(), min_size=120, max_size=120), st.integers(0, 20))
-def test_a_state_and_what_changed_since_are_the_state(
+def test_dedup_snapshot_plus_later_changes_equals_the_current_state(
     found: list[tuple[str, int, int, int, bool]], keeps: list[bool], days: int
 ) -> None:
-    """However often it is kept, with epochs that are closed and forgotten and a shard that comes in between."""
     dedup = PartitionDedup(0, TABLE)
     pieces = [dedup.to_bytes(changed_later=True)]
     dedup.kept()
@@ -124,11 +120,10 @@ def test_a_state_and_what_changed_since_are_the_state(
 
 
 @given(st.lists(st.tuples(st.integers(1, 6), st.booleans()), max_size=40), st.integers(0, 40), st.integers(0, 40))
-def test_who_reads_again_closes_nothing_that_is_open_for_others(
+def test_dedup_of_a_truncated_log_closes_no_epoch_that_bridges_keep_open(
     found: list[tuple[int, bool]], kept: int, start: int
 ) -> None:
-    """A worker that deduplicates a log that was truncated, or goes on behind a hole, never forgets an epoch that the
-    bridges keep: its rows would be dead letters, and the device was told that they are durable."""
+    """Otherwise the worker would turn rows into dead letters after the device was told that they are durable."""
     once, log = PartitionDedup(0, TABLE), []
     for seq, closes in found:
         closable = seq <= once.acknowledged("dev-1", EPOCHS[0])  # bridges append no others
@@ -150,8 +145,7 @@ def test_who_reads_again_closes_nothing_that_is_open_for_others(
 
 
 @given(st.binary(max_size=200))
-def test_damaged_state_is_refused(data: bytes) -> None:
-    """State bytes that are not what to_bytes wrote are refused, whatever they are."""
+def test_dedup_rejects_corrupt_state_bytes(data: bytes) -> None:
     good = PartitionDedup(0, TABLE).to_bytes()
     for candidate in (data, good[:-5] + data, good[: len(data)]):
         if candidate == good:
@@ -162,8 +156,7 @@ def test_damaged_state_is_refused(data: bytes) -> None:
 
 @pytest.mark.slow
 @given(st.integers(1, 64))
-def test_every_shard_has_one_owner_in_table_1(partitions: int) -> None:
-    """Over all partitions' deduplicates, each device is owned by exactly one."""
+def test_each_device_is_owned_by_exactly_one_partition_in_shard_table_1(partitions: int) -> None:
     table = first_table(partitions).partitions
     dedups = [PartitionDedup(partition, table) for partition in range(partitions)]
     for device in ("a", "dev-1", "x" * 128):

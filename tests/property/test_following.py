@@ -1,4 +1,4 @@
-"""Steps with a memory over a lake, against the naive model: all rows in the order of their time, once each."""
+"""Compare stateful job steps over a lake with a simple model that processes every row once, in time order."""
 
 from __future__ import annotations
 
@@ -99,9 +99,7 @@ def parts(chance: random.Random, rows: list[dict[str, Any]]) -> Iterator[pa.Tabl
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_any_order_and_any_end(tmp_path: Path, seed: int) -> None:
-    """Rows come in transactions of any size, late ones too; the follower ends at any moment, or is another one; files
-    are merged meanwhile."""
+def test_stateful_steps_match_the_model_despite_late_rows_restarts_and_compaction(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     job, rows = made_job(), rows_of(chance, 60)
     with open_commits(tmp_path / "lake", create=True) as here:
@@ -129,8 +127,7 @@ def test_any_order_and_any_end(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_two_processes_of_a_job(tmp_path: Path) -> None:
-    """One finds out that the other was there, and nothing counts twice."""
+def test_two_processes_of_one_job_count_no_row_twice(tmp_path: Path) -> None:
     job, rows = made_job(), rows_of(random.Random(1), 20)
     with open_commits(tmp_path / "lake", create=True) as here, open_commits(tmp_path / "lake") as there:
         one, other = Follower(here, job, SystemClock()), Follower(there, job, SystemClock())
@@ -145,8 +142,7 @@ def test_two_processes_of_a_job(tmp_path: Path) -> None:
         assert sorted(map(result, opened.query("FROM changes").dicts())) == expected(job, rows)
 
 
-def test_a_late_row_at_the_very_time_of_a_kept_state(tmp_path):
-    """That state lacks it, so the one before counts."""
+def test_late_row_at_the_time_of_a_saved_state_replays_from_the_previous_state(tmp_path):
     job, origin = made_job(), {"device": "a", "epoch": 1, "row": 0, "name": "t"}
     times = [FIRST + timedelta(minutes=minutes) for minutes in (0, 2, 4, 2)]
     rows = [{"ts": ts, "seq": seq, "value": float(seq), **origin} for seq, ts in enumerate(times, 1)]

@@ -1,4 +1,4 @@
-"""Rows of any values that columns hold come back exactly; topic filters agree with a slower reading of the grammar."""
+"""Property tests for the rows that edge functions return and for MQTT topic filters."""
 
 from __future__ import annotations
 
@@ -72,8 +72,9 @@ def same(sent: Any, found: Any) -> bool:
 
 @pytest.mark.slow
 @given(table=tables(), batch_rows=st.integers(1, 10), calls=st.integers(1, 3))
-def test_rows_come_back_exactly(table: list[dict[str, Any]], batch_rows: int, calls: int) -> None:
-    """Through collector, wire message and back: same rows in order, same values, same types; absent is null."""
+def test_function_rows_keep_order_values_and_types_through_a_wire_round_trip(
+    table: list[dict[str, Any]], batch_rows: int, calls: int
+) -> None:
     made = TableCollector("f", "events", batch_rows)
     batches = []
     for start in range(calls):
@@ -106,8 +107,7 @@ anything = st.recursive(
 
 
 @given(results=st.lists(anything, max_size=5), stream=st.sampled_from(["events", "readings"]))
-def test_whatever_a_function_returns_is_taken_or_refused(results: list[Any], stream: str) -> None:
-    """No result of a function ends in another error than RejectError, and a refused one changes nothing gathered."""
+def test_any_function_result_is_collected_or_rejected_without_side_effects(results: list[Any], stream: str) -> None:
     made = collector("f", stream, 1000)
     for result in results:
         before = made.rows
@@ -142,8 +142,10 @@ def slow_match(wanted: list[str], topic: list[str]) -> bool:
     rest=st.booleans(),
     topic=st.lists(levels, min_size=1, max_size=4),
 )
-def test_filters_match_as_the_grammar_says(wanted: list[str], rest: bool, topic: list[str]) -> None:
-    """MQTT 3.1.1, 4.7; and nothing below edgewater/ is ever one for a function."""
+def test_topic_filters_follow_the_mqtt_grammar_and_never_match_edgewater_topics(
+    wanted: list[str], rest: bool, topic: list[str]
+) -> None:
+    """The grammar is in section 4.7 of MQTT 3.1.1."""
     wanted = [*wanted, "#"] if rest else wanted
     text = "/".join(wanted)
     try:

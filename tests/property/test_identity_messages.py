@@ -1,4 +1,4 @@
-"""What comes from outside into identities: tokens that people copy, certificates, requests, damaged in any way."""
+"""Property tests for parsing enrollment tokens, certificates and signing requests, including corrupt ones."""
 
 from __future__ import annotations
 
@@ -32,8 +32,9 @@ tokens = st.builds(
 
 @given(tokens, st.data())
 @settings(max_examples=50)
-def test_a_token_is_whole_or_refused(token: Token, data: st.DataObject) -> None:
-    """A token survives copying, with line breaks too; with any character changed or missing it is refused, unshown."""
+def test_token_survives_line_breaks_and_is_rejected_without_being_shown_if_altered(
+    token: Token, data: st.DataObject
+) -> None:
     text = token.text()
     assert Token.read(f" {text[:50]}\n {text[50:]}\n") == token
     place = data.draw(st.integers(0, len(text) - 1))
@@ -48,8 +49,7 @@ def test_a_token_is_whole_or_refused(token: Token, data: st.DataObject) -> None:
 
 @given(st.from_regex(r"[A-Za-z0-9_.-]{1,64}|service:[a-z]{1,20}", fullmatch=True), st.integers(10, 10**9))
 @settings(max_examples=30)
-def test_a_certificate_read_without_a_library(name: str, life_s: int) -> None:
-    """The device reads of its certificate what the authority's library wrote into it."""
+def test_device_certificate_parser_reads_what_the_ca_wrote(name: str, life_s: int) -> None:
     made = Signer(*_long_authority()).issue(name, [], PUBLIC, NOW_S, life_s)
     assert read_holder(made.pem) == Holder(name, made.from_s, made.until_s)
 
@@ -60,8 +60,7 @@ def _long_authority() -> tuple[str, str]:
 
 
 @given(st.binary(max_size=4), st.integers(0, 700), st.integers(0, 8))
-def test_damaged_certificates_and_requests(bytes_in: bytes, place: int, out: int) -> None:
-    """Whatever is wrong with them, the error is one that the caller knows."""
+def test_corrupt_certificates_and_requests_raise_only_expected_errors(bytes_in: bytes, place: int, out: int) -> None:
     der = ssl.PEM_cert_to_DER_cert(PEM)
     with contextlib.suppress(DecodeError):
         read_holder(ssl.DER_cert_to_PEM_cert(der[:place] + bytes_in + der[place + out :]))
@@ -72,7 +71,6 @@ def test_damaged_certificates_and_requests(bytes_in: bytes, place: int, out: int
 @pytest.mark.parametrize("kind", [Enrol, Granted])
 @given(data=st.binary(max_size=200))
 @settings(max_examples=50)
-def test_messages_that_are_none(kind: type, data: bytes) -> None:
-    """Any bytes are a message or a DecodeError."""
+def test_arbitrary_bytes_give_an_identity_message_or_decode_error(kind: type, data: bytes) -> None:
     with contextlib.suppress(DecodeError):
         decode(data, kind)

@@ -1,4 +1,4 @@
-"""Folded partial aggregates equal what the raw rows give, however the rows were cut into batches and shuffled."""
+"""Merged partial aggregates must equal the aggregates of the raw rows, however the rows are batched and ordered."""
 
 from __future__ import annotations
 
@@ -108,10 +108,9 @@ def _folded(connection: duckdb.DuckDBPyConnection, partials: pa.Table) -> list[d
 
 @pytest.mark.slow
 @given(rows=ROWS, cuts=st.lists(st.integers(0, 60), max_size=6), seed=st.integers(0, 1 << 32))
-def test_folding_partials_equals_aggregating_raw_rows(
+def test_merged_partial_aggregates_equal_aggregates_of_raw_rows(
     connection: duckdb.DuckDBPyConnection, rows: list[Row], cuts: list[int], seed: int
 ) -> None:
-    """Any values, NaN, infinities and nulls among them; any batches; any order of partial rows."""
     shuffled = _table(rows).take(random.Random(seed).sample(range(len(rows)), len(rows)))
     edges = sorted({0, len(rows), *(cut for cut in cuts if cut < len(rows))})
     parts = [partials_from(shuffled.slice(a, b - a)) for a, b in itertools.pairwise(edges)]
@@ -125,10 +124,10 @@ def test_folding_partials_equals_aggregating_raw_rows(
 
 @pytest.mark.slow
 @given(values=st.lists(st.floats(-1e3, 1e3), min_size=2, max_size=50), shift=st.sampled_from([0.0, 1e9]))
-def test_variance_survives_a_large_mean(
+def test_variance_stays_accurate_with_a_large_mean_and_small_spread(
     connection: duckdb.DuckDBPyConnection, values: list[float], shift: float
 ) -> None:
-    """Values far from zero with a small spread: Chan's formula keeps the digits that sums of squares lose."""
+    """Chan's formula keeps the digits that a sum of squares would lose."""
     rows = readings(len(values), names=("a",), step_us=1, values=[value + shift for value in values])
     parts = pa.concat_tables([partials_from(rows.slice(i, 1)) for i in range(len(values))])
     folded = _folded(connection, parts)[0]["m2"]

@@ -1,8 +1,9 @@
-"""Random transactions against tables in plain Python: the same rows after each, the old ones in old snapshots.
+"""Compare random lake transactions with a model of the tables in plain Python.
 
-Two handles, as two processes, take turns. Now and then a block raises, and now and then one transaction runs within
-another one's block: then the outer one is done on the rows of its beginning, or, when the inner one was first to change
-a file of it, on the rows after the inner one."""
+Two handles take turns, as two processes would. Some transaction blocks raise, and some transactions run inside
+another's block. The outer transaction then works on the rows from when it began, unless the inner one changed one of
+its files first. In that case it works on the rows that the inner one left.
+"""
 
 from __future__ import annotations
 
@@ -113,8 +114,7 @@ def _seen(here: lake.Lake, at: int | None = None) -> Model:
 @pytest.mark.timeout(600)
 @settings(max_examples=10, deadline=None, phases=_PHASES)
 @given(transactions=_TRANSACTIONS)
-def test_tables_are_what_a_model_of_them_is(transactions: list[Plan]) -> None:
-    """After each transaction, in each snapshot of before, and through either handle."""
+def test_tables_and_old_snapshots_match_the_model_after_each_transaction(transactions: list[Plan]) -> None:
     _check(transactions)
 
 

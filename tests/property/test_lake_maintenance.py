@@ -1,5 +1,4 @@
-"""Upkeep over random histories: what compaction costs and leaves, and that rows, pinned snapshots and files survive
-it."""
+"""Property tests for lake maintenance: the cost of compaction, and the survival of rows and pinned snapshots."""
 
 from __future__ import annotations
 
@@ -29,10 +28,9 @@ HOUR_S = 3600
 
 @pytest.mark.slow
 @given(st.lists(st.integers(1, 100_000), max_size=300), st.randoms(use_true_random=False))
-def test_a_row_is_rewritten_a_logarithm_of_times_and_few_files_are_left(
+def test_compaction_rewrites_a_row_logarithmically_often_and_leaves_few_files(
     sizes: list[int], generator: random.Random
 ) -> None:
-    """However the files come, and whenever there is time to merge."""
     files: list[FileFacts] = []
     rewritten: dict[str, int] = {}
     for number, rows in enumerate(sizes):
@@ -52,8 +50,7 @@ def test_a_row_is_rewritten_a_logarithm_of_times_and_few_files_are_left(
 
 
 @given(st.lists(st.tuples(st.integers(1, 1000), st.integers(1, 1000)), max_size=60))
-def test_a_merge_keeps_its_limits(files: list[tuple[int, int]]) -> None:
-    """Bytes, rows and files."""
+def test_merge_stays_within_its_byte_row_and_file_limits(files: list[tuple[int, int]]) -> None:
     facts = [FileFacts(str(index), size, rows) for index, (size, rows) in enumerate(files)]
     chosen = to_merge(facts, Limits(4000, 3000))
     assert sum(file.size for file in chosen) <= 4000
@@ -63,10 +60,7 @@ def test_a_merge_keeps_its_limits(files: list[tuple[int, int]]) -> None:
 
 
 @given(st.integers(0, 1 << 32))
-def test_what_is_condemned_was_needed_by_nothing_and_never_is_again(seed: int) -> None:
-    """By a model that keeps a snapshot's files for an hour after the next snapshot: none of them is condemned in that
-    hour, nor by an older fold.
-    """
+def test_file_is_never_marked_for_deletion_while_a_retained_snapshot_needs_it(seed: int) -> None:
     generator = random.Random(seed)
     handmade = HandmadeLog()
     handmade.give(lease(0))
@@ -182,8 +176,9 @@ class World:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
-def test_rows_and_pinned_snapshots_survive_upkeep(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Appends, orphans, merges, retention, deletions and hours that pass, in any order."""
+def test_rows_and_pinned_snapshots_survive_maintenance_in_any_order(
+    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(compaction_plan, "FILES_MIN", 3)
     monkeypatch.setattr(compaction_plan, "GROWTH", 2)
     monkeypatch.setattr(file_deletion, "INTERVAL_S", 0.0)

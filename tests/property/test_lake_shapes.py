@@ -1,4 +1,4 @@
-"""Rows of any shape from several writers: what a table takes reads back equal, all else is refused as a whole."""
+"""Several writers append rows with arbitrary schemas. Each append reads back unchanged or is rejected as a whole."""
 
 from __future__ import annotations
 
@@ -57,8 +57,7 @@ def tables(draw: Any) -> pa.Table:
 @given(
     sent=st.lists(st.tuples(st.integers(0, 1), tables(), st.booleans()), min_size=1, max_size=5),
 )
-def test_rows_of_any_shape_read_back_equal_or_are_refused(sent: list[tuple[int, pa.Table, bool]]) -> None:
-    """Two writers take turns; some prepare now and decide after the next, which may then be void."""
+def test_rows_with_any_schema_read_back_unchanged_or_are_rejected(sent: list[tuple[int, pa.Table, bool]]) -> None:
     accepted: list[tuple[int, pa.Table]] = []
     with tempfile.TemporaryDirectory() as directory, lake.open(directory, create=True) as one:
         writers = (one, lake.open(directory))

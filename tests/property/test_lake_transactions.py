@@ -1,7 +1,8 @@
-"""Seeded interleavings of writers, appliers and a reader over one transaction log, with lost replies and crashes.
+"""Seeded interleavings of writers, appliers and a reader on one transaction log, with lost replies and crashes.
 
-Everything is the product's code but the storage and the tables' Delta logs, which are in memory. At every access to
-storage another actor may act, so that each step of one happens between any two steps of another."""
+Only the storage and the tables' Delta logs are in-memory fakes. Another actor may run at every storage access, so any
+step of one actor can happen between any two steps of another.
+"""
 
 from __future__ import annotations
 
@@ -236,8 +237,7 @@ def small_and_repeatable(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.long
 @settings(max_examples=300)
 @given(seed=st.integers(0, 1 << 32))
-def test_transactions_are_whole_and_none_is_lost_or_doubled(seed: int) -> None:
-    """Whatever happens between two steps: what was acknowledged is in both tables once; what was fenced, never."""
+def test_interleaved_transactions_are_atomic_and_never_lost_or_duplicated(seed: int) -> None:
     world = World(random.Random(seed))
     while world.steps_left > 0:
         world.act()

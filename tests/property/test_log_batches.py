@@ -1,4 +1,4 @@
-"""Any bytes: parsed or refused, never anything else; any numbers of a header survive being written and read."""
+"""Property tests for Kafka record batches and the offset index, including corrupt batches."""
 
 from __future__ import annotations
 
@@ -19,8 +19,9 @@ mutations = st.lists(st.tuples(st.integers(0, len(BATCH) - 1), st.integers(0, 25
 
 
 @given(mutations, st.integers(0, len(BATCH)), st.integers(-5, 50))
-def test_a_damaged_batch_is_refused_or_as_it_was(changes: list[tuple[int, int]], length: int, time_ms: int) -> None:
-    """Whatever is changed or cut: what is accepted has the same records; a search by time in damaged records ends."""
+def test_corrupt_batch_is_rejected_or_has_the_original_records(
+    changes: list[tuple[int, int]], length: int, time_ms: int
+) -> None:
     data = bytearray(BATCH)
     for position, byte in changes:
         data[position] = byte
@@ -42,8 +43,9 @@ def test_a_damaged_batch_is_refused_or_as_it_was(changes: list[tuple[int, int]],
     st.integers(0, 2**62),
     st.none() | st.integers(0, 2**62),
 )
-def test_a_stamped_batch_is_intact(values: list[bytes], offset: int, append_time_ms: int | None) -> None:
-    """Whatever offset and time it gets, its checksum is right and its records are untouched."""
+def test_stamping_offset_and_time_keeps_checksum_valid_and_records_unchanged(
+    values: list[bytes], offset: int, append_time_ms: int | None
+) -> None:
     batch = make_batch(values)
     header, packed = append_header(validate(batch), batch, offset, append_time_ms)
     stored = packed + batch[HEADER_BYTES:]
@@ -53,8 +55,9 @@ def test_a_stamped_batch_is_intact(values: list[bytes], offset: int, append_time
 
 
 @given(st.lists(st.tuples(st.integers(1, 90_000), st.integers(0, 1000)), min_size=1, max_size=60), st.data())
-def test_an_index_never_points_too_far(batches: list[tuple[int, int]], data: st.DataObject) -> None:
-    """For any offset the position found is the start of a batch at or before the one that holds it."""
+def test_index_points_at_or_before_the_batch_that_holds_the_offset(
+    batches: list[tuple[int, int]], data: st.DataObject
+) -> None:
     index, positions, position = SparseIndex(), [0], 0
     for offset, (size, timestamp) in enumerate(batches):
         index.add(offset, position, timestamp)

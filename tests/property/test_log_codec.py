@@ -1,4 +1,4 @@
-"""The codec: what a client's library encodes is decoded as it was, and any other bytes are refused in bounded time."""
+"""Property tests for the Kafka protocol codec, with requests encoded by a client library."""
 
 from __future__ import annotations
 
@@ -56,8 +56,7 @@ def requests(draw: st.DrawFn) -> tuple[Any, bytes]:
 
 
 @given(requests())
-def test_what_a_client_encodes_is_decoded_as_it_was(request: tuple[Any, bytes]) -> None:
-    """Every request in every version, with any values."""
+def test_codec_decodes_every_client_request_version_unchanged(request: tuple[Any, bytes]) -> None:
     message, frame = request
     decoded = decode_request(memoryview(frame), "/host")
     assert decoded.body == message
@@ -65,8 +64,8 @@ def test_what_a_client_encodes_is_decoded_as_it_was(request: tuple[Any, bytes]) 
 
 
 @given(requests(), st.data())
-def test_requests_cut_short_are_refused(request: tuple[Any, bytes], data: st.DataObject) -> None:
-    """No prefix of a request is taken for a request; the library alone would take some, with shortened texts."""
+def test_codec_rejects_truncated_requests(request: tuple[Any, bytes], data: st.DataObject) -> None:
+    """The library alone would accept some truncated requests and shorten their strings."""
     frame = request[1]
     cut = data.draw(st.integers(0, len(frame) - 1))
     try:

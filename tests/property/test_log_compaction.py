@@ -1,4 +1,4 @@
-"""Any history of a compacted topic with kills inside its passes: offsets never change, and no last value is lost."""
+"""Random histories of a compacted topic, including kills during compaction."""
 
 from __future__ import annotations
 
@@ -152,8 +152,7 @@ def step(history: History, chance: random.Random) -> None:
 @pytest.mark.long
 @settings(max_examples=25, deadline=None)
 @given(st.integers(0, 1 << 32))
-def test_any_history_keeps_the_last_values(seed: int) -> None:
-    """Appends, tombstones, passes, kills inside them, restarts, deletions, repetitions, in any order."""
+def test_compaction_keeps_offsets_and_latest_values_in_any_history(seed: int) -> None:
     chance = random.Random(seed)
     with tempfile.TemporaryDirectory() as directory:
         history = History(Path(directory))

@@ -1,4 +1,4 @@
-"""Frames: however the bytes are cut into pieces, the same frames come out, and what is held stays within its bounds."""
+"""Property tests for splitting a byte stream into request frames within a memory budget."""
 
 from __future__ import annotations
 
@@ -66,8 +66,9 @@ class Reader:
 
 
 @given(st.lists(SIZES, max_size=4), st.lists(PIECES, min_size=1, max_size=12), st.lists(st.integers(0, 3), min_size=1))
-def test_frames_come_out_as_they_went_in(sizes: list[int], pieces: list[int], admits: list[int]) -> None:
-    """In any pieces, with any delay of the handling; room is held for a large frame only, and all is given back."""
+def test_frames_are_reassembled_from_any_chunks_and_release_their_memory(
+    sizes: list[int], pieces: list[int], admits: list[int]
+) -> None:
     sent = [frame(number, size) for number, size in enumerate(sizes)]
     data = b"".join(sent)
     room = Room(ALLOWED)
@@ -88,8 +89,7 @@ def test_frames_come_out_as_they_went_in(sizes: list[int], pieces: list[int], ad
 
 
 @given(st.lists(SIZES, min_size=1, max_size=4), st.data())
-def test_a_part_of_a_frame_is_known_as_one(sizes: list[int], data: st.DataObject) -> None:
-    """Between frames nothing is a part; anywhere else something is, and dropping it gives everything back."""
+def test_partial_frame_is_detected_and_dropping_it_releases_its_memory(sizes: list[int], data: st.DataObject) -> None:
     sent = [frame(number, size) for number, size in enumerate(sizes)]
     whole = b"".join(sent)
     cut = data.draw(st.integers(0, len(whole)))
@@ -104,8 +104,7 @@ def test_a_part_of_a_frame_is_known_as_one(sizes: list[int], data: st.DataObject
 
 
 @given(st.binary(max_size=200), st.lists(st.integers(1, 9), min_size=1))
-def test_any_bytes_are_frames_or_refused(data: bytes, pieces: list[int]) -> None:
-    """Nothing but DecodeError comes of them, nothing is held after it, lengths out of bounds are refused."""
+def test_arbitrary_bytes_give_frames_or_decode_error(data: bytes, pieces: list[int]) -> None:
     room = Room(ALLOWED)
     reader = Reader(room)
     reader.admit = 1000
@@ -128,15 +127,13 @@ def test_any_bytes_are_frames_or_refused(data: bytes, pieces: list[int]) -> None
 
 
 @given(st.integers(PIECE_BYTES + 1, ALLOWED))
-def test_a_promise_takes_little_memory(size: int) -> None:
-    """A large frame of which one byte has come has PIECE_BYTES of memory, whatever it says."""
+def test_large_frame_allocates_one_chunk_after_its_first_byte(size: int) -> None:
     reader = Reader(Room(ALLOWED))
     reader.feed(frame(0, size)[:100])
     assert len(reader.frames.space()) < PIECE_BYTES
 
 
-def test_without_room_nothing_more_is_read() -> None:
-    """The frame waits with what has come of it, and goes on when there is room."""
+def test_frame_reading_pauses_until_memory_is_available() -> None:
     room = Room(ALLOWED)
     room.hold(ALLOWED)
     reader = Reader(room)

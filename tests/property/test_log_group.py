@@ -1,4 +1,4 @@
-"""Any order of joins, syncs, heartbeats, leaves and time: the group's invariants hold and nobody waits for ever."""
+"""Random sequences of joins, syncs, heartbeats, leaves and timeouts in a consumer group."""
 
 from __future__ import annotations
 
@@ -123,8 +123,9 @@ class World:
 @pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(steps)
-def test_invariants_of_a_group(history: list[tuple[str, int, float]]) -> None:
-    """After any history the invariants hold, and letting time pass answers everybody and empties the group."""
+def test_consumer_group_keeps_invariants_and_answers_every_member_in_any_history(
+    history: list[tuple[str, int, float]],
+) -> None:
     world = World()
     for what, client, pause_s in history:
         world.now_s += pause_s

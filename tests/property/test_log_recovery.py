@@ -1,4 +1,4 @@
-"""Any history of a partition with crashes: what was synced is there, once, in order; offsets are given once."""
+"""Random histories of a partition with crashes. Synced records must survive once and in order."""
 
 from __future__ import annotations
 
@@ -139,8 +139,7 @@ def run(history: History, step: str, number: int) -> None:
 @pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(steps)
-def test_any_history_keeps_what_was_synced(history_steps: list[tuple[str, int]]) -> None:
-    """Appends, repetitions, crashes, garbage, clean ends, deletions and lost seals in any order."""
+def test_partition_recovery_keeps_synced_records_in_any_history(history_steps: list[tuple[str, int]]) -> None:
     with tempfile.TemporaryDirectory() as directory:
         history = History(Path(directory) / "t-0")
         for step, number in history_steps:

@@ -1,4 +1,4 @@
-"""Any message gives rows or a reason, and rows always fit a batch that the lake's side decodes to the same values."""
+"""Property tests for mappings: every message gives rows that survive the wire format, or a reason for rejecting it."""
 
 from __future__ import annotations
 
@@ -53,8 +53,9 @@ def decoded(number: int, topic: str, payload: bytes) -> list[Item]:
 @pytest.mark.slow
 @settings(max_examples=400)
 @given(number=st.integers(0, len(MAPPINGS) - 1), topic=TOPICS, payload=PAYLOADS)
-def test_any_message_gives_rows_that_travel_or_a_reason(number: int, topic: str, payload: bytes) -> None:
-    """Whatever comes, the batch made of it decodes to what the items say, and nothing else is raised."""
+def test_mapping_turns_any_message_into_encodable_rows_or_a_rejection_reason(
+    number: int, topic: str, payload: bytes
+) -> None:
     items = decoded(number, topic, payload)
     mapping = MAPPINGS[number]
     assert sum(item.rows for item in items) <= max(READINGS_MAX, len(items))
@@ -110,8 +111,8 @@ OTHERS = ["9007199254740993", "1" + "0" * 30, "1e400", "NaN", "null", '"ON"', '"
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_flat_objects_are_read_as_all_others(rule, seed):
-    """A blank in front keeps a payload from the quick way. Fields may be there twice."""
+def test_fast_path_for_flat_objects_matches_the_general_path(rule, seed):
+    """A leading space keeps a payload off the fast path. Fields may be duplicated."""
     device = "" if "device" in rule else 'device = "{1}"'
     (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\ntopic = "s/#"\n{device}\n{rule}')
     decoder, generator = Decoder(mapping, 65536), random.Random(seed)
@@ -130,9 +131,8 @@ def test_flat_objects_are_read_as_all_others(rule, seed):
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_records_that_are_alike_give_the_same_batches(rule, seed, monkeypatch):
-    """To the byte, and with the same counts: a chunk that is read again after a kill must be what it was. Runs of one
-    shape, with now and then a record that is a little different."""
+def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, seed, monkeypatch):
+    """A chunk that is read again after a kill must give exactly the same bytes."""
     device = "" if "device" in rule else 'device = "{1}"'
     (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\nkafka = "s"\n{device}\n{rule}')
     generator, records, at_once = random.Random(seed), [], []

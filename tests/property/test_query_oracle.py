@@ -1,4 +1,4 @@
-"""Every answer equals plain DuckDB's over the same rows, whatever files they are in (see `tests.kit.oracle`)."""
+"""Compare query results with plain DuckDB over the same rows, in any file layout. See `tests.kit.oracle`."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def _prepare_checks(mirror: MirroredLake, rng: random.Random, queries_per_table:
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_answers_equal_the_reference(tmp_path: Path, seed: int, state: str) -> None:
+def test_random_queries_match_plain_duckdb(tmp_path: Path, seed: int, state: str) -> None:
     wrong = _find_wrong_answers(str(tmp_path), state, str(seed), is_quick=True)
     assert not wrong, "\n".join(wrong)
 
@@ -61,9 +61,7 @@ def test_answers_equal_the_reference(tmp_path: Path, seed: int, state: str) -> N
 @pytest.mark.long
 @pytest.mark.parametrize("variant", range(3))
 @pytest.mark.parametrize("state", STATES)
-def test_answers_equal_the_reference_with_more_seeds_and_queries(
-    tmp_path: Path, seed: int, state: str, variant: int
-) -> None:
+def test_random_queries_match_plain_duckdb_with_more_seeds(tmp_path: Path, seed: int, state: str, variant: int) -> None:
     wrong = _find_wrong_answers(str(tmp_path), state, f"{seed} {variant}", is_quick=False)
     assert not wrong, "\n".join(wrong)
 
@@ -73,10 +71,10 @@ def test_answers_equal_the_reference_with_more_seeds_and_queries(
     "state",
     ["single_file", "dictionary_fallback", pytest.param("nan_and_infinity", marks=pytest.mark.story), "deletes"],
 )
-def test_answers_from_an_object_store_equal_the_reference(
+def test_random_queries_on_an_object_store_match_plain_duckdb(
     moto: Moto, monkeypatch: pytest.MonkeyPatch, seed: int, state: str
 ) -> None:
-    """There, pyarrow reads the files for DuckDB and skips row groups by its own rules."""
+    """On an object store, pyarrow reads the files for DuckDB and skips row groups by its own rules."""
     for name, value in moto.environment().items():
         monkeypatch.setenv(name, value)
     bucket = f"oracle-{state.replace('_', '-')}"

@@ -1,4 +1,4 @@
-"""Whatever scalar a sensor gives, nothing of it is lost without a word."""
+"""Property tests for converting sensor values and timestamps. No information may be lost silently."""
 
 from __future__ import annotations
 
@@ -27,16 +27,14 @@ def number(value: float) -> ReadingValue:
 @example((1 << 53) + 1, False)
 @example(10**400, True)
 @example(-(10**400), False)
-def test_an_integer_keeps_all_its_digits(value: int, as_text: bool) -> None:
-    """As a number where float64 holds it, else as text beside the nearest one."""
+def test_integer_too_large_for_float64_keeps_its_digits_as_text(value: int, as_text: bool) -> None:
     found = reading_value(str(value), numbers_in_text=True) if as_text else reading_value(value)
     assert value == (found.number if found.text is None else int(found.text))
     assert found.number == (None if abs(value) >= 1 << 1024 else float(value))
 
 
 @given(st.floats())
-def test_a_float_is_itself_in_every_type(value: float) -> None:
-    """NaN is no reading; infinity is one."""
+def test_float_of_any_type_keeps_its_value_and_nan_gives_no_reading(value: float) -> None:
     expected = NO_READING if math.isnan(value) else number(value)
     assert reading_value(value) == reading_value(np.float64(value)) == reading_value(Decimal(value)) == expected
     assert reading_value(repr(value), numbers_in_text=True) == expected
@@ -46,8 +44,9 @@ def test_a_float_is_itself_in_every_type(value: float) -> None:
 
 
 @given(st.sampled_from(["true", "on", "yes", "false", "off", "no"]), st.data(), blanks, st.booleans())
-def test_switches_are_1_and_0_in_any_case(word: str, data: st.DataObject, blank: str, numbers: bool) -> None:
-    """Whether or not numbers are looked for in text."""
+def test_switch_words_become_1_and_0_in_any_letter_case(
+    word: str, data: st.DataObject, blank: str, numbers: bool
+) -> None:
     spelled = "".join(data.draw(st.sampled_from([letter, letter.upper()])) for letter in word)
     assert reading_value(blank + spelled + blank, numbers_in_text=numbers) == number(word in ("true", "on", "yes"))
 
@@ -59,8 +58,8 @@ def test_switches_are_1_and_0_in_any_case(word: str, data: st.DataObject, blank:
 @example("0x1f", True)
 @example("0\x1f", True)  # `str.strip` takes this separator for white space, and `float` does not
 @example("0" * 5000 + "9007199254740993", True)  # `int` refuses so many digits
-def test_a_text_is_kept_as_it_is_or_is_a_number(value: str, numbers: bool) -> None:
-    """Nothing between the two: `1_000` is a text, though Python reads a number."""
+def test_text_value_is_unchanged_or_parsed_as_a_number(value: str, numbers: bool) -> None:
+    """`1_000` stays text, although Python would parse it as a number."""
     found = reading_value(value, numbers_in_text=numbers)
     if found.text is not None:
         assert found.text == value
@@ -74,8 +73,7 @@ def test_a_text_is_kept_as_it_is_or_is_a_number(value: str, numbers: bool) -> No
 @pytest.mark.parametrize(
     "absent", [None, math.nan, "", " \n", "NaN", Decimal("NaN"), Decimal("sNaN"), np.float32("nan"), np.ma.masked]
 )
-def test_no_reading_now(absent: object) -> None:
-    """Nothing is written for what says that there is nothing."""
+def test_empty_value_gives_no_reading(absent: object) -> None:
     assert reading_value(absent) == NO_READING
 
 
@@ -94,8 +92,7 @@ def test_no_reading_now(absent: object) -> None:
         ("71.5", ReadingValue(None, "71.5")),
     ],
 )
-def test_other_scalars(value: object, expected: ReadingValue) -> None:
-    """Of numpy and the standard library, by what they can do."""
+def test_numpy_and_standard_library_scalars_are_converted(value: object, expected: ReadingValue) -> None:
     assert reading_value(value) == expected
 
 
@@ -104,15 +101,14 @@ def test_other_scalars(value: object, expected: ReadingValue) -> None:
     [b"on", 1j, [1, 2], {}, object(), np.array([1, 2]), "\ud800", "x" * 65_537, 1 << 20_000],
     ids=lambda value: type(value).__name__,
 )
-def test_what_is_no_reading_says_why(value: object) -> None:
-    """With an error of its own for each value."""
+def test_unsupported_value_raises_a_specific_error(value: object) -> None:
     with pytest.raises(RejectError):
         reading_value(value)
 
 
 @given(st.integers(100_000_000_000_000, 99_999_999_999_999_999))
-def test_a_time_is_the_same_in_each_unit(us: int) -> None:
-    """From 1973 to 5138: what seconds, milliseconds, microseconds and nanoseconds tell apart by their magnitude."""
+def test_timestamp_is_the_same_in_s_ms_us_and_ns(us: int) -> None:
+    """The magnitude identifies the unit for the years 1973 to 5138."""
     for given_as, unit, grain_us in (
         (us // 1_000_000, "s", 1_000_000), (us // 1000, "ms", 1000), (us, "us", 1), (us * 1000, "ns", 1),
     ):  # fmt: skip
@@ -121,7 +117,6 @@ def test_a_time_is_the_same_in_each_unit(us: int) -> None:
 
 
 @pytest.mark.parametrize("value", [math.nan, math.inf, 1e30, 10**400, -99_999_999_999_999_999])
-def test_a_number_that_is_no_time(value: float) -> None:
-    """An error, never a time that is wrong."""
+def test_invalid_numeric_timestamp_raises_an_error(value: float) -> None:
     with pytest.raises(ValueError, match="years 1 to 9999"):
         microseconds_since_1970(value)

@@ -1,4 +1,4 @@
-"""Whatever is in the file, however it grows and whenever the replay dies: each row is in the spools once, in order."""
+"""A replay must spool each row once and in order, even if the file grows or the replay is killed."""
 
 from __future__ import annotations
 
@@ -67,11 +67,9 @@ def by_device(readings: list[Reading]) -> dict[str, list[Reading]]:
 @pytest.mark.long
 @settings(max_examples=30)
 @given(rows=ROWS, deaths=DEATHS, with_device=st.booleans(), cut=st.integers(0, 40), again=st.booleans())
-def test_each_row_once(
+def test_replay_spools_each_row_once_despite_kills_and_a_growing_file(
     rows: list[object], deaths: list[tuple[int, bool]], with_device: bool, cut: int, again: bool
 ) -> None:
-    """Runs that die before or after any commit, a file that grows between them, and then one run to the end; once more
-    with --again, dying at the same places."""
     # The first row shows that the file has times and numbers.
     rows = [(0, "p", 1, "1"), *rows]
     cut = min(cut, len(rows) - 1) + 1

@@ -1,5 +1,7 @@
-"""Random operations on a spool, held against a model: every accepted seq is readable, trimmed at or below an
-acknowledgement, or in a skip record, exactly once."""
+"""Compare random spool operations with a model.
+
+Every accepted sequence number must be exactly one of: readable, trimmed after an acknowledgement, or in a skip record.
+"""
 
 from __future__ import annotations
 
@@ -137,8 +139,9 @@ def _value(body: bytes) -> float:
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("round_", range(ROUNDS))
-def test_every_seq_has_exactly_one_fate(tmp_path: Path, seed: int, policy: str, round_: int) -> None:
-    """Appending, trimming, overflowing, damage, kills and restarts in any order lose no seq and answer none twice."""
+def test_every_spooled_seq_is_readable_trimmed_or_skipped_exactly_once(
+    tmp_path: Path, seed: int, policy: str, round_: int
+) -> None:
     model = Model(tmp_path, seed + round_, policy)
     for number in range(OPERATIONS):
         model.step()

@@ -1,4 +1,4 @@
-"""Queries with `stored=True`: the Delta table is what the same query gives when it is asked."""
+"""The Delta table of a query with `stored=True` must equal the result of running that query on demand."""
 
 from __future__ import annotations
 
@@ -74,8 +74,9 @@ def world(tmp_path):
         ("INTERVAL '8 h', ts, INTERVAL '6 h'", FIRST),
     ],
 )
-def test_any_order_and_any_restart(world, tmp_path, monkeypatch, window, first, seed):
-    """Late rows, nulls, NaN, and results that HAVING takes back; read as other programs do."""
+def test_stored_windows_match_the_query_despite_late_rows_and_restarts(
+    world, tmp_path, monkeypatch, window, first, seed
+):
     monkeypatch.setattr("stream_jobs.stateful.materialized_windows.SPAN_ROWS", 8)
     query = f"""SELECT device, time_bucket({window}) AS start, sum(value) AS total, count(*) AS n FROM readings r
         GROUP BY ALL HAVING n <> 3"""
@@ -99,8 +100,8 @@ def test_any_order_and_any_restart(world, tmp_path, monkeypatch, window, first, 
     assert not world.failing()
 
 
-def test_written_once_a_minute_and_only_for_new_rows(world):
-    """Nor while the lake is behind the log, nor for a row without a time."""
+def test_stored_windows_are_written_once_a_minute_and_only_for_new_rows(world):
+    """Nothing is written while the lake lags behind Kafka, or for a row without a timestamp."""
     world.write((FIRST, 1))
     assert world.totals(1) == [1]
     world.write((FIRST, 2))
@@ -116,8 +117,7 @@ def test_written_once_a_minute_and_only_for_new_rows(world):
     assert world.here.snapshot().transaction == before
 
 
-def test_results_outlive_their_rows(world):
-    """A late row does not put its own sum in the place of a whole hour's."""
+def test_late_row_does_not_overwrite_a_stored_window_whose_rows_have_expired(world):
     world.start(retention_s={"readings": 5 * 3600})
     world.write((FIRST, 10), (FIRST + 9 * HOUR, 20))
     assert world.totals() == [10, 20]
@@ -127,8 +127,7 @@ def test_results_outlive_their_rows(world):
 
 
 @pytest.mark.slow
-def test_a_changed_query(world):
-    """Counts for the past; other windows, and results that must not change, are not mixed with these."""
+def test_changed_query_applies_to_past_windows_without_mixing_incompatible_results(world):
     world.write((FIRST, 1), (FIRST, 2))
     assert world.totals() == [3]
     world.start(HOURS.replace("sum(", "max("))
@@ -142,8 +141,7 @@ def test_a_changed_query(world):
 
 
 @pytest.mark.slow
-def test_windows_that_fail_hold_no_others_up(world):
-    """And are not forgotten over a restart."""
+def test_failing_windows_do_not_block_others_and_are_remembered_after_restart(world):
     query = HOURS.replace("sum(value)", "sum(value::TINYINT)::DOUBLE")
     world.start(query)
     world.write((FIRST, 1), (FIRST + 99 * HOUR, 1000), (FIRST + 99 * HOUR, 2))
@@ -163,14 +161,12 @@ def test_windows_that_fail_hold_no_others_up(world):
         (HOURS.replace("readings", "readings JOIN sites USING (device)"), "without JOIN"),
     ],
 )
-def test_what_cannot_be_stored(query, why):
-    """Is refused when the file is loaded."""
+def test_query_that_cannot_be_stored_is_rejected_at_load_time(query, why):
     with pytest.raises(QueryError, match=why):
         check_queries(job_of(query))
 
 
-def test_in_a_test():
-    """As any other query."""
+def test_stored_query_runs_in_the_test_harness_like_any_other_query():
     kit = JobKit(job_of(HOURS))
     kit.feed("readings", [{"name": "t", "value": value, "ts": FIRST} for value in (1.0, 2.0)])
     assert kit.tables["sums"]["total"].to_pylist() == [3]

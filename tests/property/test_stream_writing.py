@@ -1,4 +1,4 @@
-"""Streams that nothing declares: whatever columns come, each batch lands exactly or is a dead letter."""
+"""Property tests for writing undeclared streams with arbitrary columns to the lake."""
 
 from __future__ import annotations
 
@@ -48,10 +48,9 @@ def batches(draw: Any) -> tuple[str, list[Column], Rows]:
 @pytest.mark.long
 @settings(max_examples=25)
 @given(sent=st.lists(batches(), min_size=1, max_size=8), cuts=st.sets(st.integers(1, 7)))
-def test_every_batch_lands_exactly_or_is_a_dead_letter(
+def test_undeclared_stream_batch_is_written_unchanged_or_dead_lettered(
     sent: list[tuple[str, list[Column], Rows]], cuts: set[int]
 ) -> None:
-    """The lake takes whatever a step appends, in transactions cut anywhere; nothing is lost, doubled or changed."""
     messages = [
         wire.encode_batch(
             wire.encode_columns(columns), device="pi", epoch=epoch(), seq=seq, rows=columns[0].rows, stream=stream

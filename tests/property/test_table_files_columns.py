@@ -1,4 +1,4 @@
-"""Clean files are read in whole columns: plans, values, times, rejected rows and positions are those of row by row."""
+"""Reading a table file by columns must give the same results as reading it by rows."""
 
 import csv
 import functools
@@ -88,8 +88,7 @@ def told(path, options):
 
 
 @pytest.mark.parametrize("round_", range(40))
-def test_a_file_says_the_same_in_columns_and_in_rows(tmp_path, monkeypatch, seed, round_):
-    """Whatever is odd in it, and wherever."""
+def test_columnar_and_row_reading_agree_on_irregular_files(tmp_path, monkeypatch, seed, round_):
     draw = random.Random(f"{seed} {round_}")
     path = tmp_path / "file"
     path.write_bytes(written(draw))
@@ -109,8 +108,7 @@ def test_a_file_says_the_same_in_columns_and_in_rows(tmp_path, monkeypatch, seed
     assert in_columns == told(path, options)
 
 
-def test_clean_files_are_read_in_columns(tmp_path, monkeypatch):
-    """Not one of their rows is read by itself."""
+def test_clean_file_never_falls_back_to_row_reading(tmp_path, monkeypatch):
     path = tmp_path / "file"
     path.write_text("time,a\n" + "".join(f'"2024-10-26 20:{at:02}:00",{at}\r\n' for at in range(60)))
     plan = plan_of(path)
@@ -119,8 +117,7 @@ def test_clean_files_are_read_in_columns(tmp_path, monkeypatch):
     assert [batch.rows for batch in read_batches(plan, path)] == [60]
 
 
-def test_later_rows_decide_how_times_are_read(tmp_path, monkeypatch):
-    """The first ones have no time of day."""
+def test_later_rows_decide_the_time_format_when_first_rows_have_only_dates(tmp_path, monkeypatch):
     path = tmp_path / "file"
     clocks = ["", "", "", "08:00", "09:00"]
     path.write_text("date,time,a\n" + "".join(f"2024-03-13,{clock},{at}\n" for at, clock in enumerate(clocks)))
@@ -132,8 +129,7 @@ def test_later_rows_decide_how_times_are_read(tmp_path, monkeypatch):
 
 @settings(max_examples=400)
 @given(st.text('a1,"\n\r\0 ', max_size=40), st.integers(1, 4))
-def test_columns_are_those_of_the_csv_module(text, width):
-    """Any text: the same cells, or none where rows have to be looked at."""
+def test_column_splitting_matches_the_csv_module_or_falls_back(text, width):
     lines = list(io.StringIO(text, newline=""))
     found = columns_of(lines, ",", '"', width) if lines else None
     if found is not None:
@@ -154,8 +150,7 @@ def clocks():
 
 @settings(max_examples=200)
 @given(st.lists(clocks(), min_size=1, max_size=3), st.sampled_from(" T"), st.booleans())
-def test_times_are_those_of_each_text_by_itself(found, mark, two):
-    """Any spelling, mixed in any way."""
+def test_parsing_a_column_of_mixed_times_matches_parsing_each_value(found, mark, two):
     columns = [["2024-03-13"] * len(found), found] if two else [[f"2024-03-13{mark}{clock}" for clock in found]]
     times = Times(TimePlan(indexes=(0,)))
     assert times.read(columns) == times._one_by_one(columns, None)

@@ -1,6 +1,6 @@
-"""A device whose clock is wrong at boot, and set later or never, under all that its uplink's world does to it.
+"""Simulate a device whose clock is wrong at boot and is set later or never, with uplink faults.
 
-The value of each row is the true time at which it was measured, so a row says by itself whether its `ts` is right.
+Each row's value is the true time of its measurement, so the row itself shows whether its `ts` is correct.
 """
 
 from __future__ import annotations
@@ -140,9 +140,10 @@ def _fates(world: ClockWorld, known_boot: str = "") -> Counter[str]:
 
 
 @pytest.mark.parametrize("number", range(6))
-def test_no_time_is_wrong_in_silence(tmp_path: Path, seed: int, number: int) -> None:
-    """Whatever dies, is cut off or booted again: each row arrives once, as the ledger has it, and its time is right,
-    or marked; a mark of a boot in which the clock was set later has a correction."""
+def test_each_row_arrives_once_with_a_correct_or_flagged_timestamp_under_faults(
+    tmp_path: Path, seed: int, number: int
+) -> None:
+    """Flagged rows must also get a correction if the clock was set later in the same boot."""
     world = ClockWorld(tmp_path, seed + number)
     for _ in range(STEPS):
         world.step()
@@ -171,8 +172,7 @@ def _go_on(world: ClockWorld, seconds: float) -> None:
         world.clock.advance(0.1)
 
 
-def test_rows_wait_for_the_clock_and_go_out_right(tmp_path: Path, seed: int) -> None:
-    """Within `wait_s` of a bridge's answer nothing of this boot is sent; then the clock is set, and all are right."""
+def test_rows_are_held_and_sent_with_correct_times_if_the_clock_is_set_in_time(tmp_path: Path, seed: int) -> None:
     world = _world(tmp_path, seed)
     _go_on(world, WAIT_S - 1)
     assert not world.bridge.accepted
@@ -184,8 +184,7 @@ def test_rows_wait_for_the_clock_and_go_out_right(tmp_path: Path, seed: int) -> 
     world.close()
 
 
-def test_after_the_wait_rows_go_out_marked_and_are_corrected_later(tmp_path: Path, seed: int) -> None:
-    """Time never comes within `wait_s`: rows arrive with their mark; hours later one row says how wrong they were."""
+def test_rows_are_sent_flagged_after_the_clock_wait_and_corrected_later(tmp_path: Path, seed: int) -> None:
     world = _world(tmp_path, seed)
     _go_on(world, WAIT_S + 1)
     assert set(_fates(world)) == {"marked"}
@@ -196,9 +195,8 @@ def test_after_the_wait_rows_go_out_marked_and_are_corrected_later(tmp_path: Pat
     world.close()
 
 
-def test_a_new_card_under_an_old_name(tmp_path: Path, seed: int) -> None:
-    """Its clock tells a time before the last epoch that the log has forgotten, until a time server answers: neither
-    what waited for that nor what comes later is taken for an old copy's."""
+def test_reimaged_device_with_an_early_clock_is_not_mistaken_for_an_old_copy(tmp_path: Path, seed: int) -> None:
+    """Until a time server answers, its clock is earlier than the last epoch that the server has forgotten."""
     world = ClockWorld(tmp_path, seed)
     world.faults = 0.0
     world.clocks.set()
@@ -226,8 +224,7 @@ def test_a_new_card_under_an_old_name(tmp_path: Path, seed: int) -> None:
     assert world.bridge.accepted == ledger
 
 
-def test_after_another_boot_nobody_knows(tmp_path: Path, seed: int) -> None:
-    """Power is lost before the clock was set: what waited is sent at once, marked for good; what comes is right."""
+def test_rows_stay_flagged_if_the_device_reboots_before_its_clock_is_set(tmp_path: Path, seed: int) -> None:
     world = _world(tmp_path, seed)
     boot = world.clocks.boot
     world.reboot(world.device)
@@ -246,8 +243,7 @@ def test_after_another_boot_nobody_knows(tmp_path: Path, seed: int) -> None:
     world.close()
 
 
-def test_a_clock_that_is_set_costs_nothing(tmp_path: Path, seed: int) -> None:
-    """There is no keeper then, nor one with clock_wait_s 0; and one that was needed goes when its work is done."""
+def test_clock_correction_is_inactive_when_the_clock_is_set_or_the_wait_is_zero(tmp_path: Path, seed: int) -> None:
     world = ClockWorld(tmp_path, seed)
     spool = world.device.spool
     assert keeper_for(spool, world.clocks, 0) is None
@@ -264,8 +260,8 @@ def test_a_clock_that_is_set_costs_nothing(tmp_path: Path, seed: int) -> None:
     world.close()
 
 
-def test_rows_that_wait_go_out_marked_where_somebody_sends_without_a_keeper(tmp_path: Path) -> None:
-    """Their times are not corrected later, since they may have been sent."""
+def test_held_rows_are_sent_flagged_by_a_sender_without_clock_correction(tmp_path: Path) -> None:
+    """Their times are not corrected later, because they may already have been sent."""
     spool = open_spool(tmp_path)
     spool.write_properties({"clock:boot": msgspec.json.encode({"boot": boot_of(), "state": "waits"}).decode()})
     release(spool)

@@ -1,4 +1,4 @@
-"""The wire format at its boundary: any columns go through, any bytes are decoded or rejected."""
+"""Property tests for the wire format: any columns survive a round trip, and any bytes are decoded or rejected."""
 
 from __future__ import annotations
 
@@ -50,8 +50,7 @@ def values_of(column: columns.Column) -> list[object]:
 
 @pytest.mark.slow
 @given(optional_columns, st.integers(1, 1 << 62), st.booleans())
-def test_columns_go_through_a_message_unchanged(values: tuple[list, ...], seq: int, compress: bool) -> None:
-    """Integers, floats, booleans and texts, with nulls among them, come out as they went in."""
+def test_columns_with_nulls_survive_a_message_round_trip(values: tuple[list, ...], seq: int, compress: bool) -> None:
     integers, floats, booleans, texts_in = values
     made = [
         columns.integers("i", integers),
@@ -81,8 +80,7 @@ def sample_message() -> bytes:
 
 
 @given(st.data())
-def test_a_damaged_message_is_never_taken_for_another(data: st.DataObject) -> None:
-    """Whatever bytes of a message change, either a checksum notices or what is decoded is equal."""
+def test_corrupt_message_is_rejected_or_decodes_to_the_original(data: st.DataObject) -> None:
     message = bytearray(sample_message())
     original = wire.decode_header(bytes(message))[0]
     for _ in range(data.draw(st.integers(1, 4))):
@@ -100,8 +98,9 @@ def test_a_damaged_message_is_never_taken_for_another(data: st.DataObject) -> No
 @given(
     st.integers(1, 1000), st.lists(st.tuples(st.sampled_from("abc"), st.integers(0, 70_000)), min_size=1, max_size=50)
 )
-def test_a_skip_record_keeps_stream_and_rows_of_each_seq(first: int, entries: list[tuple[str, int]]) -> None:
-    """What a skip record lists is read back seq by seq."""
+def test_skip_record_round_trip_keeps_stream_and_row_count_of_each_seq(
+    first: int, entries: list[tuple[str, int]]
+) -> None:
     skipped = [wire.Skipped(first + i, stream, rows) for i, (stream, rows) in enumerate(entries)]
     last = first + len(entries) - 1
     message = wire.encode_skip(
@@ -112,8 +111,7 @@ def test_a_skip_record_keeps_stream_and_rows_of_each_seq(first: int, entries: li
     assert header.rows == sum(rows for _, rows in entries)
 
 
-def test_limits_hold_for_the_largest_header() -> None:
-    """The longest names that are allowed make a header that HEADER_BYTES_MAX allows."""
+def test_header_with_the_longest_names_fits_the_size_limit() -> None:
     body = wire.encode_columns([columns.integers("i", [1])])
     message = wire.encode_batch(
         body,

@@ -1,4 +1,6 @@
-"""The whole flow under seeded faults: nothing accepted is lost, nothing is written twice, readers see one state."""
+"""Simulate the whole pipeline with seeded faults. Accepted data must be written once, and readers must see a consistent
+state.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +33,9 @@ def quiet() -> Iterator[None]:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, PARTS))])
-def test_seeds(part: int, seed: int, together: Callable[[Any], list[Any]]) -> None:
-    """Whatever is lost, doubled, cut, killed, paused, torn, rewound, copied, moved or deleted."""
+def test_pipeline_keeps_its_invariants_under_seeded_faults(
+    part: int, seed: int, together: Callable[[Any], list[Any]]
+) -> None:
     totals = Totals()
     failure = ""
     with patched():
@@ -49,8 +52,7 @@ def test_seeds(part: int, seed: int, together: Callable[[Any], list[Any]]) -> No
 
 
 @pytest.mark.long
-def test_the_world_has_faults_in_it() -> None:
-    """No fair weather: every kind of fault happens, and what faults lead to is seen."""
+def test_simulation_exercises_every_kind_of_fault() -> None:
     seen: dict[str, int] = {}
     worlds: list[World] = []
 
@@ -85,8 +87,9 @@ def test_the_world_has_faults_in_it() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("sabotage", [pytest.param(each, id=each.rule) for each in SABOTAGES])
-def test_without_a_rule(sabotage: Sabotage, together: Callable[[Any], list[Any]]) -> None:
-    """Each rule is needed: when it is taken out of the product's code, some seed shows the harm."""
+def test_flow_simulation_detects_each_removed_safety_rule(
+    sabotage: Sabotage, together: Callable[[Any], list[Any]]
+) -> None:
     found = found_by(sabotage)
     if tried := together(found and found[0]):
         seeds = [each for each in tried if each]
@@ -100,8 +103,7 @@ def test_without_a_rule(sabotage: Sabotage, together: Callable[[Any], list[Any]]
     print(f"figure: without '{sabotage.rule}': {found[0]} seeds, {found[1]}")
 
 
-def test_an_edit_that_only_breaks_the_code_is_not_caught() -> None:
-    """An error that any broken edit raises says nothing of a rule; it is told with its seed all the same."""
+def test_sabotage_that_only_breaks_the_code_does_not_count_as_detected() -> None:
     broken = Sabotage("", (Edit("edge_agent.uplink.send_window:Uplink.stalled", "due = True", "{}['nothing']"),))
     assert found_by(broken, seeds_max=3) is None
     with patched(), sabotaged(broken):
@@ -111,14 +113,13 @@ def test_an_edit_that_only_breaks_the_code_is_not_caught() -> None:
     assert "in stalled" in str(found)
 
 
-def test_the_page_has_all_sabotages() -> None:
-    """sabotages.md has a table of these: `python -m tests.simulation.flow --sabotages` writes it."""
+def test_sabotages_page_lists_every_sabotage() -> None:
+    """`python -m tests.simulation.flow --sabotages` generates the table in sabotages.md."""
     assert rules_in_page() == [sabotage.rule for sabotage in SABOTAGES]
     assert len(SABOTAGES) >= 20
 
 
-def test_a_seed_repeats_itself() -> None:
-    """The same seed is the same trace, line by line."""
+def test_same_seed_gives_the_same_trace() -> None:
     with patched():
         for seed in (3, 8, 21):
             one, two = run_seed(seed, trace=True), run_seed(seed, trace=True)
@@ -126,8 +127,7 @@ def test_a_seed_repeats_itself() -> None:
             assert len(one.trace) > 200
 
 
-def test_a_violation_is_told_in_few_events() -> None:
-    """What a failure prints: the seed, what is wrong, and only the events that it needs."""
+def test_violation_report_has_the_seed_and_only_the_necessary_events() -> None:
     sabotage = next(each for each in SABOTAGES if "PUBACK" in each.rule)
     with patched(), sabotaged(sabotage):
         kind, events = plan_of(0)

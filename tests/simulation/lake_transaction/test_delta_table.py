@@ -1,6 +1,6 @@
-"""The simulated Delta table beside the real one: the same calls, the same answers.
+"""Check that the simulated Delta table behaves like the real one.
 
-Of the model this is the only part that stands for a library's behaviour, so it is held against the library.
+It is the only part of the model that replaces a library, so each test runs against both.
 """
 
 from __future__ import annotations
@@ -92,8 +92,7 @@ def _made(tables: Real | Simulated) -> Any:
     return tables.open.create(tables.location, SCHEMA, mode="ignore", configuration=None)  # type: ignore[attr-defined]  # both have it
 
 
-def test_a_table_that_does_not_exist(tables: Real | Simulated) -> None:
-    """Opening it says so; making it twice gives the same one; a version that is not there is an error."""
+def test_missing_table_or_version_is_reported_and_creation_is_idempotent(tables: Real | Simulated) -> None:
     with pytest.raises(TableNotFoundError):
         tables.open(tables.location)
     assert _made(tables).version() == 0
@@ -103,8 +102,7 @@ def test_a_table_that_does_not_exist(tables: Real | Simulated) -> None:
         tables.open(tables.location, version=7)
 
 
-def test_a_handle_sees_what_it_loaded(tables: Real | Simulated) -> None:
-    """Its own commits too only after an update."""
+def test_handle_sees_even_its_own_commits_only_after_an_update(tables: Real | Simulated) -> None:
     handle = _made(tables)
     _commit(handle, "lake", 3, ("x",))
     assert (handle.version(), handle.transaction_version("lake")) == (0, None)
@@ -113,8 +111,7 @@ def test_a_handle_sees_what_it_loaded(tables: Real | Simulated) -> None:
     assert tables.open(tables.location, version=0).transaction_version("lake") is None
 
 
-def test_one_application_commits_on_what_it_has_seen(tables: Real | Simulated) -> None:
-    """A second commit of the same application from an old handle is refused; from a fresh one any number is taken."""
+def test_commit_from_a_stale_handle_of_the_same_application_is_rejected(tables: Real | Simulated) -> None:
     first, second = _made(tables), tables.open(tables.location)
     _commit(first, "lake", 3, ("x",))
     with pytest.raises(CommitFailedError):
@@ -124,8 +121,7 @@ def test_one_application_commits_on_what_it_has_seen(tables: Real | Simulated) -
     assert _files(tables) == {"x", "z"}
 
 
-def test_other_applications_do_not_disturb(tables: Real | Simulated) -> None:
-    """An old handle of another application commits on top."""
+def test_commit_from_a_stale_handle_of_another_application_succeeds(tables: Real | Simulated) -> None:
     first, second = _made(tables), tables.open(tables.location)
     _commit(first, "lake", 3, ("x",))
     _commit(second, "other", 4, ("y",))
@@ -134,8 +130,8 @@ def test_other_applications_do_not_disturb(tables: Real | Simulated) -> None:
     assert _files(tables) == {"x", "y"}
 
 
-def test_a_file_that_is_added_again(tables: Real | Simulated) -> None:
-    """It is live once; and when it was removed in between, it is back: why nothing may be applied twice."""
+def test_file_added_again_is_live_once_even_after_removal(tables: Real | Simulated) -> None:
+    """This is why a transaction must never be applied twice."""
     _commit(_made(tables), "lake", 1, ("x",))
     _commit(tables.open(tables.location), "lake", 1, ("x",))
     assert _files(tables) == {"x"}
@@ -145,8 +141,7 @@ def test_a_file_that_is_added_again(tables: Real | Simulated) -> None:
     assert _files(tables) == {"x", "y"}
 
 
-def test_columns_are_added_by_one(tables: Real | Simulated) -> None:
-    """Whoever loaded the table before is refused, with columns and with files."""
+def test_adding_columns_makes_commits_from_older_handles_fail(tables: Real | Simulated) -> None:
     first, second = _made(tables), tables.open(tables.location)
     field = Schema.from_arrow(pa.schema([("unit", pa.string())])).fields[0]
     first.alter.add_columns([field], post_commithook_properties=HOOKS)
@@ -158,7 +153,7 @@ def test_columns_are_added_by_one(tables: Real | Simulated) -> None:
     assert [field.name for field in opened.schema().fields] == ["row", "unit"]
 
 
-def test_changed_properties_make_older_handles_fail(tables: Real | Simulated) -> None:
+def test_changing_properties_makes_commits_from_older_handles_fail(tables: Real | Simulated) -> None:
     first, second = _made(tables), tables.open(tables.location)
     first.alter.set_table_properties({"delta.dataSkippingStatsColumns": "row"}, post_commithook_properties=HOOKS)
     with pytest.raises(CommitFailedError):
@@ -166,8 +161,7 @@ def test_changed_properties_make_older_handles_fail(tables: Real | Simulated) ->
     assert tables.open(tables.location).metadata().configuration["delta.dataSkippingStatsColumns"] == "row"
 
 
-def test_a_file_is_removed_by_one(tables: Real | Simulated) -> None:
-    """Two that remove the same file: the second is refused."""
+def test_second_removal_of_the_same_file_is_rejected(tables: Real | Simulated) -> None:
     _commit(_made(tables), "lake", 1, ("x",))
     first, second = tables.open(tables.location), tables.open(tables.location)
     _commit(first, "lake", 2, ("y",), ("x",))
@@ -175,8 +169,7 @@ def test_a_file_is_removed_by_one(tables: Real | Simulated) -> None:
         _commit(second, "other", 2, ("z",), ("x",))
 
 
-def test_what_power_loss_leaves(tables: Real | Simulated) -> None:
-    """An empty file is read as a version without changes, silently; a missing one makes later versions unreadable."""
+def test_empty_log_file_reads_as_no_change_and_missing_one_breaks_later_versions(tables: Real | Simulated) -> None:
     handle = _made(tables)
     for number in (1, 2, 3):
         _commit(handle, "lake", number, (f"f{number}",))
@@ -191,8 +184,7 @@ def test_what_power_loss_leaves(tables: Real | Simulated) -> None:
     assert tables.open(tables.location, version=1).version() == 1
 
 
-def test_a_first_version_without_content(tables: Real | Simulated) -> None:
-    """Then there is no table to read."""
+def test_table_with_an_empty_first_version_is_unreadable(tables: Real | Simulated) -> None:
     _commit(_made(tables), "lake", 1, ("x",))
     tables.damage(0, b"")
     for version in (None, 1):

@@ -1,4 +1,4 @@
-"""The lake's transaction under all schedules of small setups, and under seeded schedules of large ones."""
+"""Run lake transactions under every schedule of small setups and under seeded schedules of large ones."""
 
 from __future__ import annotations
 
@@ -29,16 +29,14 @@ def _all_schedules(setup: Setup) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("setup", SMALL, ids=lambda setup: setup.name)
-def test_all_schedules(setup: Setup) -> None:
-    """Whatever the order of steps, whoever is killed where: no transaction lost, doubled, torn or early."""
+def test_transactions_are_atomic_and_exactly_once_under_every_schedule(setup: Setup) -> None:
     _all_schedules(setup)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("setup", MEDIUM, ids=lambda setup: setup.name)
-def test_all_schedules_of_more(setup: Setup) -> None:
-    """The same with two appliers and more."""
+def test_transactions_keep_invariants_under_every_schedule_of_larger_setups(setup: Setup) -> None:
     _all_schedules(setup)
 
 
@@ -52,23 +50,22 @@ def _seeds(setup: Setup, first: int, count: int) -> None:
 
 
 @pytest.mark.parametrize("setup", LARGE, ids=lambda setup: setup.name)
-def test_seeded_schedules(setup: Setup, seed: int) -> None:
-    """Ten processes at once that sleep, are killed, lose replies and power: the same must hold."""
+def test_transactions_keep_invariants_under_seeded_schedules(setup: Setup, seed: int) -> None:
     _seeds(setup, seed, SEEDS)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("setup", LARGE, ids=lambda setup: setup.name)
-def test_more_seeded_schedules(setup: Setup, seed: int) -> None:
-    """The same with more seeds."""
+def test_transactions_keep_invariants_under_more_seeded_schedules(setup: Setup, seed: int) -> None:
     _seeds(setup, seed, SEEDS_LONG)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("sabotage", SABOTAGES, ids=lambda sabotage: sabotage.rule)
-def test_without_a_rule(sabotage: Sabotage, together: Callable[[Any], list[Any]]) -> None:
-    """Each rule is needed: when it is taken out of the product's code, the model finds the harm."""
+def test_model_checker_detects_each_removed_safety_rule(
+    sabotage: Sabotage, together: Callable[[Any], list[Any]]
+) -> None:
     with sabotaged(sabotage):
         explored = exhaustive(BY_NAME[sabotage.setup])
     if tried := together(explored.found is not None):
@@ -81,8 +78,7 @@ def test_without_a_rule(sabotage: Sabotage, together: Callable[[Any], list[Any]]
 
 @pytest.mark.long
 @pytest.mark.parametrize("sabotage", [one for one in SABOTAGES if one.by_seeds], ids=lambda sabotage: sabotage.rule)
-def test_seeds_without_a_rule(sabotage: Sabotage) -> None:
-    """The seeded schedules see enough to notice too: within 20 fixed seeds in a directory, or 20 in an object store."""
+def test_seeded_schedules_detect_a_removed_safety_rule(sabotage: Sabotage) -> None:
     with sabotaged(sabotage):
         found = [seeded(setup, range(20), shrink=False) for setup in LARGE]
     seeds = [explored.seeds for explored in found if explored.found is not None]
@@ -90,8 +86,7 @@ def test_seeds_without_a_rule(sabotage: Sabotage) -> None:
     print(f"figure: without '{sabotage.rule}': found by seeds too, after {min(seeds)}")
 
 
-def test_a_violation_is_told_in_few_steps() -> None:
-    """What a failure prints: what is wrong, and the steps that lead there, without those that do not matter."""
+def test_violation_report_has_only_the_necessary_steps() -> None:
     sabotage = next(one for one in SABOTAGES if "state comes from" in one.rule)
     setup = BY_NAME[sabotage.setup]
     with sabotaged(sabotage):
@@ -106,8 +101,7 @@ def test_a_violation_is_told_in_few_steps() -> None:
     assert "  7. w" in text
 
 
-def test_a_seed_repeats_itself() -> None:
-    """The same seed is the same schedule."""
+def test_same_seed_gives_the_same_schedule() -> None:
     one, two = (seeded(LARGE[0], [7]) for _ in range(2))
     assert vars(one) == vars(two)
     assert one.steps > 100

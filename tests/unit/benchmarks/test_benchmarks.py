@@ -1,4 +1,4 @@
-"""What the benchmarks compute: simulated devices that keep the protocol, percentiles, and checks that can fail."""
+"""Tests for the benchmarks' simulated devices, statistics and correctness checks."""
 
 from __future__ import annotations
 
@@ -37,9 +37,7 @@ def seqs(messages: list[bytes]) -> list[int]:
     return [decode_header(message)[0].seq_first for message in messages]
 
 
-def test_a_device_sends_when_its_hello_is_answered_and_trims_on_its_nonce(device: Device) -> None:
-    """Not before; another connection's acknowledged seq changes nothing; latency is from the batch made to its
-    acknowledged seq."""
+def test_simulated_device_sends_after_the_hello_reply_and_trims_only_on_its_own_nonce(device: Device) -> None:
     assert device.to_send() == []
     hello = decode_hello(device.hello(1.0, NONCE))
     assert [(held.epoch, held.first_seq) for held in hello.epochs] == [(EPOCH, 1)]
@@ -57,8 +55,7 @@ def test_a_device_sends_when_its_hello_is_answered_and_trims_on_its_nonce(device
     assert device.drained
 
 
-def test_a_device_that_stalls_says_hello_and_sends_again_from_the_watermark(device: Device) -> None:
-    """What is covered is not sent again, and what is sent again is counted."""
+def test_stalled_simulated_device_repeats_hello_and_resends_unacknowledged_batches(device: Device) -> None:
     device.hello(1.0, NONCE)
     device.answer(answer(0), 1.0)
     device.to_send()
@@ -72,8 +69,8 @@ def test_a_device_that_stalls_says_hello_and_sends_again_from_the_watermark(devi
     assert device.sent_again == 1
 
 
-def test_a_device_has_a_window_and_believes_no_watermark_beyond_what_it_made(device: Device) -> None:
-    """The second would hide a loss."""
+def test_simulated_device_respects_its_window_and_rejects_acks_beyond_its_last_batch(device: Device) -> None:
+    """Trusting such an acknowledgement would hide data loss."""
     device.hello(1.0, NONCE)
     device.answer(answer(0), 1.0)
     for _ in range(WINDOW):
@@ -83,8 +80,7 @@ def test_a_device_has_a_window_and_believes_no_watermark_beyond_what_it_made(dev
         device.answer(answer(99), 2.0)
 
 
-def test_records_that_are_not_those_appended_are_told() -> None:
-    """One missing, one twice, one changed at its end."""
+def test_record_check_reports_missing_duplicate_and_changed_records() -> None:
     records = [value_of(number, SMALL) for number in range(5)]
     check(records, SMALL)
     for wrong in ([*records[:2], *records[3:]], [records[0], *records], [records[0][:-1] + b"x", *records[1:]]):
@@ -102,10 +98,7 @@ def test_records_that_are_not_those_appended_are_told() -> None:
         ("DELETE FROM readings WHERE seq = 2", 2 * ROWS, True, False),
     ],
 )
-def test_the_check_of_the_lake_sees_what_is_missing_or_twice(
-    change: str, rows: int, whole: bool, none_missing: bool
-) -> None:
-    """A row less, a row more, one in another's place, a whole batch less."""
+def test_lake_check_reports_missing_and_duplicate_rows(change: str, rows: int, whole: bool, none_missing: bool) -> None:
     duckdb = pytest.importorskip("duckdb")
     with duckdb.connect() as connection:
         connection.execute(
@@ -117,8 +110,7 @@ def test_the_check_of_the_lake_sees_what_is_missing_or_twice(
         assert connection.execute(EXACT).fetchall() == [(rows, whole, none_missing)]
 
 
-def test_percentiles_medians_and_rows() -> None:
-    """The smallest value that enough do not exceed; what is not there is a dash; three significant digits."""
+def test_statistics_use_nearest_rank_and_print_three_digits_or_a_dash() -> None:
     assert [percentile(range(1, 101), share) for share in (0.5, 0.99, 1)] == [50, 99, 100]
     assert math.isnan(percentile([], 0.5))
     assert median([3.0, None, 1.0, 2.0]) == 2.0
@@ -128,8 +120,7 @@ def test_percentiles_medians_and_rows() -> None:
     )
 
 
-def test_a_meter_tells_what_each_part_took_meanwhile() -> None:
-    """CPU is the difference, memory the growth; a process that is gone counts as nothing."""
+def test_meter_reports_cpu_and_memory_growth_and_ignores_exited_processes() -> None:
     readings = iter([Usage(5.0, 30.0, 20.0), Usage(7.5, 35.0, 26.0)])
     cost = Meter({"log": 1}, lambda _pid: next(readings)).stop()["log"]
     assert (cost.cpu_s, cost.peak_mb, cost.pss_mb, cost.grown_mb) == (2.5, 35.0, 26.0, 6.0)

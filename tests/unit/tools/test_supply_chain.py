@@ -1,4 +1,4 @@
-"""What the audit makes of the answers that uv, pip-audit and cyclonedx-py give."""
+"""Tests for how the supply chain audit interprets the output of uv, pip-audit and cyclonedx-py."""
 
 from __future__ import annotations
 
@@ -30,17 +30,15 @@ SKIPPED = {"name": "msgspec", "skip_reason": "Dependency not found on PyPI and c
         ([], "connection refused", None, "connection refused"),
     ],
 )
-def test_nobody_answered_is_not_nothing_known(
+def test_audit_distinguishes_clean_vulnerable_and_unanswered_lookups(
     answers: list[dict[str, Any]], said: str, passed: bool | None, words: str
 ) -> None:
-    """Nothing known, something known, could not ask: three outcomes, also when some packages only were answered."""
     verdict = judged(answers, said, NOTHING)
     assert verdict.passed is passed
     assert words in "\n".join(verdict.lines)
 
 
-def test_an_accepted_vulnerability_has_a_day(tmp_path: Path) -> None:
-    """It is passed over until that day; one without a reason, or for more than a year, is an error."""
+def test_accepted_vulnerability_needs_a_reason_and_expires_within_a_year(tmp_path: Path) -> None:
     file = tmp_path / "accepted.toml"
     text = '[[vulnerability]]\nid = "GHSA-1"\npackage = "aiohttp"\nreason = "no server here"\nuntil = 2027-02-01\n'
     file.write_text(text)
@@ -68,16 +66,16 @@ def component(name: str, *licences: dict[str, Any]) -> dict[str, Any]:
         ([], "names no licence"),
     ],
 )
-def test_a_new_copyleft_dependency_is_refused_by_name(licences: list[dict[str, Any]], refusal: str | None) -> None:
-    """The line names package, version and licence; a choice of licences is enough when one of them is allowed."""
+def test_licence_check_rejects_a_new_copyleft_dependency_by_name(
+    licences: list[dict[str, Any]], refusal: str | None
+) -> None:
     verdict = refused({"components": [component("New_Thing", *licences)]}, NOTHING)
     assert verdict.passed is (refusal is None)
     if refusal:
         assert f"new-thing 1.0: {refusal}" in verdict.lines
 
 
-def test_an_accepted_licence_is_of_one_package() -> None:
-    """It holds for the package it was accepted for, and has to go when that has gone."""
+def test_licence_exception_applies_to_one_package_and_must_be_removed_with_it() -> None:
     accepted = Accepted(frozenset({("crc32c", "LGPL-2.1-or-later")}), (), ())
     lgpl = {"license": {"id": "LGPL-2.1-or-later"}}
     assert refused({"components": [component("crc32c", lgpl)]}, accepted).passed
@@ -85,14 +83,12 @@ def test_an_accepted_licence_is_of_one_package() -> None:
     assert "nothing has it any more" in refused({"components": []}, accepted).lines[0]
 
 
-def test_the_device_brings_along_two_packages() -> None:
-    """Markers and extras are followed: nothing without extras but these, the lake's libraries with `all`."""
+def test_device_install_without_extras_has_two_dependencies() -> None:
     assert installed(()) == ["edgewater", "msgspec", "paho-mqtt"]
     assert {"deltalake", "faust-streaming", "waitress"} < set(installed(["all"]))
 
 
-def test_what_is_not_pinned_is_found() -> None:
-    """A range, a version without a hash, and a pom's range or snapshot."""
+def test_pin_check_reports_ranges_missing_hashes_and_snapshots() -> None:
     digest = " \\\n    --hash=sha256:00\n"
     assert unhashed(f"# as made\nflask==3.1.0{digest}flask[async]==3.1.0 ; x == 'y'{digest}") == []
     assert unhashed(f"flask>=3{digest}msgspec==0.22.0\nwaitress==3.0{digest}") == ["flask>=3 \\", "msgspec==0.22.0"]
