@@ -135,7 +135,7 @@ def test_a_broker_that_goes_and_comes(mesh) -> None:
 
     broker.kill()
     until(lambda: not started.ready()["ready"], what="the gateway to notice")
-    assert b"reaches no MQTT broker" in asyncio.run(answer(0))
+    assert b"is not connected to any MQTT broker" in asyncio.run(answer(0))
     broker.start()
     port_of(started)
     assert asyncio.run(answer(1)) == b'"d0"\n'
