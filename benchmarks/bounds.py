@@ -31,8 +31,10 @@ LIMITS: dict[str, dict[str, float]] = {
     "unit/test_functions_warm.py::test_every_start_is_a_fork_of_the_same_warm_parent": {
         "function start, median, ms": 20
     },
-    "integration/test_agent.py::test_the_agent_loads_no_large_library": {"agent with TLS, PSS, MiB": 30},
-    "integration/test_http_functions.py::test_sigterm_ends_it_although_a_caller_stays_connected": {
+    "integration/test_agent.py::test_connected_agent_with_tls_loads_no_native_package_except_msgspec": {
+        "agent with TLS, PSS, MiB": 30
+    },
+    "integration/test_http_functions.py::test_agent_exits_0_on_sigterm_with_an_idle_http_connection_open": {
         "agent with an idle caller, SIGTERM to exit, s": 5
     },
     "integration/test_mqtt_broker.py::test_messages_sent_one_at_a_time_each_arrive_once": {
@@ -71,25 +73,25 @@ LIMITS: dict[str, dict[str, float]] = {
     "integration/test_log_tls.py::test_many_tls_connections_stay_open_and_are_served": {
         "log, idle TLS connection, KiB": 100
     },
-    "integration/test_kafka_client.py::test_a_member_whose_log_stands_still_waits_quietly": {
+    "integration/test_kafka_client.py::test_group_member_leaks_no_errors_while_the_log_is_paused_and_then_rejoins": {
         "group member without its log for 4 s, CPU, s": 2
     },
     "integration/test_lake_transfers.py::test_a_holder_that_is_away_hands_over": {
         "lake applier away, hand-over, s": 10
     },
     "integration/test_up.py::test_a_stack_is_seen_ended_and_goes_on_where_it_stopped": {"up, Ctrl-C to exit, s": 20},
-    "faults/test_brokers.py::test_one_of_three_brokers_is_killed_under_load": {
+    "faults/test_brokers.py::test_devices_fail_over_from_a_killed_broker_and_return_with_each_row_landing_once": {
         # Twice broker_return_s and a margin. The 30 s cool-down of a failed broker must not delay the return.
         "devices back at a restarted broker, s": 13
     },
-    "faults/test_calls.py::test_fifty_devices_of_which_some_are_always_in_trouble": {
+    "faults/test_calls.py::test_routed_calls_succeed_more_often_than_direct_calls_while_devices_fail": {
         "safe calls without a result, %": 1,
         "once calls without a result, %": 1,
         "safe calls with an unknown outcome, %": 0.1,
         "once calls with an unknown outcome, %": 0.5,
         "calls, latest answer or run after the timeout, s": 1,
     },
-    "faults/test_back_pressure.py::test_a_lake_that_stands_still_fills_nobodys_memory": {
+    "faults/test_back_pressure.py::test_worker_buffer_stays_bounded_and_all_rows_land_after_the_lake_refuses_writes": {
         f"back pressure, {name}, PSS, MiB": limit for name, limit in BOUNDS_MIB.items()
     },
 }

@@ -1,8 +1,7 @@
-"""The lake takes nothing under load, and after a while the log does not answer either: what that does to everybody's
-memory. The worker runs all the while, and has the log to read from: it must stop by itself when its buffer is full.
+"""Measure the memory of each process while the lake refuses writes and the log is paused.
 
-**Delivery**: everything lands once all go on. **Bounds**: that is the question; sizes are of /proc (PSS), and what the
-worker says of its buffer.
+The worker keeps running and can read the log at first, so it must stop reading by itself when its buffer is full.
+Memory is PSS from /proc. The buffer size comes from the worker's status file.
 """
 
 from __future__ import annotations
@@ -35,13 +34,14 @@ OPTIONS = {
         str(2 * MIB),
     ),
 }
-"""Limits so low that a minute's load is a multiple of them, and sessions that outlast a log that stands still."""
+"""Limits that one minute of load exceeds several times, and session timeouts that outlast the pause of the log."""
 
 BOUNDS_MIB = {"mqtt": 64, "log": 96, "bridge": 96, "worker": 750, "agent": 48}
-"""Peak PSS of each process with its children (a device's: the process of its function too).
+"""The allowed peak PSS of each process, including its children.
 
-The worker's is the sum of 260 for landing with its libraries, 110 for DuckDB's, 256 for a merge (a long run makes files
-large enough to need that) and about 100 for the rows on their way out of it, with both at their highest at once."""
+The worker's bound adds up 260 MiB for writing rows, 110 for DuckDB, 256 for a compaction (long runs make files that
+large) and about 100 for the compaction's output rows.
+"""
 _SAMPLE_S = 0.5
 
 
@@ -53,7 +53,7 @@ class Peaks:
     buffer_bytes: int = 0
 
     def sample(self, pids: dict[str, int]) -> None:
-        """Look at each process and its children."""
+        """Update the peak of each process, including its children."""
         for name, pid in pids.items():
             self.mib[name] = max(self.mib.get(name, 0.0), sum(map(_pss_mib, family(pid))))
 
@@ -73,7 +73,7 @@ class Peaks:
 
 
 def family(pid: int) -> list[int]:
-    """The process, its children, and theirs."""
+    """Return the ids of the process and all its descendants."""
     found = [pid]
     for process in found:
         for tasks in Path(f"/proc/{process}/task").glob("*/children"):
@@ -93,8 +93,11 @@ def _pss_mib(pid: int) -> float:
 
 
 def stand_still(chain: Chain, services: Services, for_s: float) -> tuple[Peaks, int]:
-    """Let the lake refuse all writes for `for_s` under load, and stop the log for the second half of it; the peaks, and
-    how many batches waited in the spools at the end of it. AssertionError where the worker's buffer is never full."""
+    """Fill the lake's disk for `for_s` seconds, and pause the log for the second half of that time.
+
+    Return the peaks and the number of batches waiting in the spools at the end. Raise AssertionError if the worker's
+    buffer never fills.
+    """
     assert isinstance(services.log, EmbeddedLog), "a log that is one process can be stopped"
     worker, log = chain.products["worker"], services.log.process
     peaks = Peaks()

@@ -1,7 +1,4 @@
-"""A whole chain of processes under test: services, bridge, worker, and many devices with known rows.
-
-**Delivery**: every process is ended by its id with the `with` block. **Bounds**: as in the kit.
-"""
+"""Run a full pipeline for fault tests: a bridge, a worker, and agents that send known rows."""
 
 from __future__ import annotations
 
@@ -26,14 +23,15 @@ FUNCTION = Path(__file__).with_name("known_rows.py")
 
 
 def check_end(name: str, product: Product) -> None:
-    """A worker may end by itself with the status that says "start me again"; every other end, and everybody else's, is
-    a fault of the product, and its last lines say which."""
+    """Fail with the process's last log lines, unless it is a worker that exited with the status that asks for a
+    restart.
+    """
     expected = name.startswith("worker") and product.returncode == EXIT_FAILED
     assert expected, f"{name} ended by itself with {product.returncode}:\n{product.tail()}"
 
 
 class Chain:
-    """`services`, a bridge, a worker, and one agent a device; each may be killed and started again by name."""
+    """A bridge, a worker and one agent per device, on top of `services`. Each can be killed and restarted by name."""
 
     def __init__(
         self,
@@ -47,9 +45,12 @@ class Chain:
         others: Sequence[str] = (),
         function: Path = FUNCTION,
     ) -> None:
-        """`addresses` (MQTT URL, bootstrap servers) where those of `services` are not to be used; `options` by `agent`,
-        `bridge` and `worker`, `environment` by these and by the names of processes; `others` (`bridge-2`, `worker-2`)
-        are further processes that may be started."""
+        """Create the processes without starting them.
+
+        `addresses` (MQTT URL, bootstrap servers) overrides those of `services`. `options` is keyed by `agent`, `bridge`
+        or `worker`, and `environment` by those or by process name. `others` names extra processes, such as `bridge-2`,
+        that a test may start.
+        """
         self.services = services
         self._function = function
         self._mqtt_url, self._log = addresses or (services.mqtt_url, services.bootstrap_servers)
@@ -66,7 +67,7 @@ class Chain:
         self._accepted: dict[tuple[str, int], int] = {}
 
     def crash_file(self, name: str) -> Path:
-        """What this process reads at each crash point: the name of the one at which to kill itself."""
+        """Return the file that names the crash point at which the process kills itself."""
         return self.directory / f"crash-{name}"
 
     def environment(self, name: str, kind: str) -> dict[str, str]:
@@ -100,8 +101,10 @@ class Chain:
             product.ready()
 
     def revive(self) -> None:
-        """Start the worker again when it ended by itself, as it may when the log dies under it (its supervisor's part);
-        see `check_end` for all others."""
+        """Restart workers that have exited, as a supervisor would. A worker may exit when the log dies.
+
+        Any other exit fails the test; see `check_end`.
+        """
         self.check_services()
         for name, product in (*self.products.items(), *self.others.items()):
             if product.alive or product.returncode is None:
@@ -110,7 +113,7 @@ class Chain:
             product.start()
 
     def check_services(self) -> None:
-        """Neither broker nor log ended by itself; tests end them with SIGKILL."""
+        """Assert that neither the broker nor the log has exited, except by a test's SIGKILL."""
         for name, server in (("mqtt", self.services.mqtt), ("log", self.services.log)):
             process = getattr(server, "process", None)  # Mosquitto is nobody's product
             if process is not None and process.returncode not in (None, -signal.SIGKILL):
@@ -122,7 +125,7 @@ class Chain:
             assert agent.alive, f"{device} ended by itself with {agent.returncode}:\n{agent.tail()}"
 
     def accepted_rows(self) -> int:
-        """Rows that the spools accepted so far: never falls, though an agent's own count starts again with it."""
+        """Return the number of rows accepted so far, summed over agent restarts."""
         for device in self.devices:
             status = read_status(self.run_dir, f"agent-{device}") or {}
             if status:
@@ -141,7 +144,7 @@ class Chain:
     def drain(self, timeout_s: float = 2 * DEADLINE_S) -> None:
         """SIGTERM every agent; each must end with status 0, its spool empty, within this time."""
         for agent in self.agents.values():
-            # One that was started a moment ago would die of the signal instead of draining.
+            # An agent that is not ready yet would be killed by the signal instead of draining.
             agent.ready()
             agent.signal(signal.SIGTERM)
         for device, agent in self.agents.items():
@@ -149,7 +152,7 @@ class Chain:
             assert agent.returncode == 0, f"{device} ended with {agent.returncode}:\n{agent.tail()}"
 
     def landed(self, timeout_s: float = 2 * DEADLINE_S) -> Comparison:
-        """Wait until the lake holds each accepted row; the comparison, equal or not."""
+        """Wait until the lake has every accepted row, and return the last comparison even if it shows differences."""
         last: list[Comparison] = []
 
         def settled() -> bool:
@@ -162,8 +165,10 @@ class Chain:
         return last[0]
 
     def unstored(self) -> list[str]:
-        """What the functions have made, and the lake does not have, when all is drained: the ledgers, which the spools
-        write, may lack the same rows."""
+        """Describe rows that the functions produced but the lake lacks after draining.
+
+        The ledgers cannot reveal these, because a spool that loses a row also leaves it out of its ledger.
+        """
         watch = RunWatch()
         with lake.open(self.lake) as here:
             rows = here.snapshot().scan("readings", columns=["device", "name", "value"])
@@ -179,7 +184,7 @@ class Chain:
 
 @contextlib.contextmanager
 def running_chain(services: Services, directory: Path, devices: list[str], **more: Any) -> Iterator[Chain]:
-    """A started chain, ended with the block; `more` as `Chain` takes it."""
+    """Start a chain and kill its processes when the block ends. `more` is passed to `Chain`."""
     chain = Chain(services, directory, devices, **more)
     try:
         chain.start()

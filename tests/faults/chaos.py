@@ -1,16 +1,15 @@
-"""Faults drawn from a seed, one after the other, on a running chain; what must hold is in tests/kit/chaos_checker.py.
+"""Inject a seeded sequence of faults into a running pipeline. The invariants are in tests/kit/chaos_checker.py.
 
-    edgewater's processes     kill -9 and start again, at once or later; stop and go on, for less or more than sessions;
-                              a named crash point; two bridges or two workers (each a coordinator of the lake) at once
-    broker and log            killed: the broker comes back without its memory
-    links                     cut, slow, half-open: between agents or bridges and the broker, between all and the log
-    clocks of devices         jump by up to a year, forwards and back
+    processes         killed and restarted, paused, killed at a crash point, or run as two bridges or workers
+    broker and log    killed or paused; the broker loses its in-memory state when killed
+    network links     cut, slowed or left half-open, both to the broker and to the log
+    device clocks     moved forwards or backwards by up to a year
 
-A fault counts when it has met something: a cut that hit no connection, a crash point that was not passed, or a jump of
-the clock that no row in the lake shows, is none.
+A fault counts only if it had an effect. A cut that hit no connection, a crash point that was not reached and a clock
+jump that no row shows do not count.
 
-**Delivery**: a failure names the seed and all faults in their order; timing is the machine's, so a seed repeats the
-faults and not always what comes of them. **Bounds**: nothing stays stopped for longer than PAUSE_S_MAX.
+A failure reports the seed and the faults in order. A seed repeats the faults but not their timing, so the outcome may
+differ. No process stays paused for longer than PAUSE_S_MAX.
 """
 
 from __future__ import annotations
@@ -41,17 +40,16 @@ from tests.kit.wait import DEADLINE_S, until
 __all__ = ["DECKS", "Chaos", "chaos_chain", "clock_jumps"]
 
 _Told = tuple[str, Callable[[], bool]]
-"""What a fault has done, and whether it has met anything."""
+"""A description of a fault, and a function that returns whether it has had an effect."""
 PAUSE_S_MAX = 8.0
 FAULTS_A_STRETCH = 15
-"""After so many, readers must see more rows before there are others: what meets nothing under way tests nothing."""
+"""After this many faults, wait until readers see new rows. Faults on a stalled pipeline would test nothing."""
 PROGRESS_S = 2 * DEADLINE_S
 SESSION_S = 2.0
 LINK_HOST = "127.0.0.2"
 CLOCK_JUMP_S_MAX = 366 * 86_400
 STEP_S = 300.0
-"""Two successive rows of a device whose times are further apart say that its clock has jumped: no fault lasts so long.
-"""
+"""A larger gap between two successive rows of a device means that its clock jumped. No fault lasts this long."""
 
 DECKS: Mapping[str, Mapping[str, int]] = {
     "embedded": {
@@ -67,7 +65,7 @@ DECKS: Mapping[str, Mapping[str, int]] = {
         "two bridges": 1, "two workers": 1,
     },
 }  # fmt: skip
-"""By kind of services, how many of each fault there are in one deck; a deck is shuffled, played, and shuffled again."""
+"""How often each fault occurs in one deck, by kind of services. The deck is reshuffled when it runs out."""
 
 _OFTEN = [point.name for point in crash_points() if not covered_by(point.name) and not point.name.startswith(AT_START)]
 _POINTS = {
@@ -78,7 +76,7 @@ _POINTS = {
 
 @dataclass(slots=True)
 class _Due:
-    """Something that ends a fault, at a moment."""
+    """A scheduled action that ends a fault."""
 
     at_s: float
     name: str
@@ -87,20 +85,20 @@ class _Due:
 
 @dataclass(frozen=True, slots=True)
 class _Fault:
-    """One that was made, and whether it has met anything."""
+    """An injected fault. `felt` returns whether it has had an effect."""
 
     kind: str
     felt: Callable[[], bool]
 
 
 def _met(something: bool) -> Callable[[], bool]:
-    """For a fault of which that is known at once."""
+    """Return a `felt` function for a fault whose effect is known immediately."""
     return lambda: something
 
 
 @dataclass(slots=True)
 class Chaos:
-    """Faults on `chain` by `generator`; `links` by name (`mqtt`, `log`)."""
+    """Injects random faults into `chain`. `links` has the proxies named `mqtt` and `log`."""
 
     chain: Chain
     links: Mapping[str, LinkProxy]
@@ -109,13 +107,13 @@ class Chaos:
     pause_s: float = 0.25
     """Mean time between two faults."""
     counts: Counter[str] = field(default_factory=Counter)
-    """Those that have met something, by kind."""
+    """The number of faults that had an effect, by kind."""
     events: list[str] = field(default_factory=list)
-    """All of them."""
+    """A description of every injected fault."""
     _made: list[_Fault] = field(default_factory=list)
-    """Those that have met nothing yet."""
+    """The faults that have had no effect yet."""
     _armed: dict[str, int] = field(default_factory=dict)
-    """By process, the number of the fault that lets it kill itself."""
+    """For each process with an armed crash point, the number of the fault that armed it."""
     _died: set[int] = field(default_factory=set)
     _deck: list[str] = field(default_factory=list)
     _due: list[_Due] = field(default_factory=list)
@@ -123,12 +121,11 @@ class Chaos:
 
     @property
     def faults(self) -> int:
-        """How many there were that have met something."""
+        """The number of faults that had an effect."""
         return self.counts.total()
 
     def play(self, faults: int = 0, for_s: float = 0.0, snapshots: int = 0) -> None:
-        """Make faults until there were so many, so long has passed, and the reader has checked so many snapshots; then
-        heal everything."""
+        """Inject faults until `faults`, `for_s` and `snapshots` are all reached, then call `heal()`."""
         until_s = time.monotonic() + for_s
         wanted = self.faults + faults
         while self.faults < wanted or time.monotonic() < until_s or self.reader.report.snapshots < snapshots:
@@ -139,20 +136,20 @@ class Chaos:
         self.heal()
 
     def heal(self) -> None:
-        """End every fault: all run again, links are as they should be."""
+        """Wait for all faults to end, disarm the crash points and restart dead processes."""
         until(lambda: self._wait(0.1) or not self._due, what="faults to end")
         for name in (*self.chain.products, *self.chain.others, *self.chain.devices):
             self._disarm(name)
         self.look_after()
 
     def clocks_seen(self, jumps: int) -> None:
-        """The lake shows so many jumps of the devices' clocks. AssertionError: none of those that were made."""
+        """Count the clock faults, given the number of jumps in the lake. Fail if no moved clock shows there."""
         made = sum(fault.kind == "clock" for fault in self._made)
         assert jumps or not made, f"the clocks of devices jumped {made} times, and no row in the lake has such a time"
         self.counts["clock"] = min(jumps, made)
 
     def _progress(self) -> None:
-        """Readers see more rows than now."""
+        """Wait until the reader sees new rows."""
         before = self.reader.report.rows
         until(lambda: self._wait(0) or self.reader.report.rows > before, PROGRESS_S, f"more than {before} rows")
 
@@ -173,7 +170,7 @@ class Chaos:
         self.events.append(f"{time.monotonic() - self._began_s:7.2f} s {kind}: {what}")
 
     def _count(self) -> None:
-        """Count the faults that have met something by now."""
+        """Count the faults that have had an effect by now."""
         for fault in [fault for fault in self._made if fault.felt()]:
             self._made.remove(fault)
             self.counts[fault.kind] += 1
@@ -194,7 +191,7 @@ class Chaos:
         return f"{chosen} connections for {for_s:.1f} s", _met(chosen > 0)
 
     def _name(self, target: str) -> str:
-        """A device for `agent`; for bridge and worker one of those that run."""
+        """Choose a random process of the given kind."""
         if target == "agent":
             return self.generator.choice(self.chain.devices)
         alive = [name for name, one in sorted(self.chain.others.items()) if name.startswith(target) and one.alive]
@@ -205,12 +202,13 @@ class Chaos:
         return {**services, **self.chain.products, **self.chain.others, **self.chain.agents}[name]
 
     def _pids(self, name: str) -> list[int]:
-        """The ids that a signal to this process is for; none when it has ended."""
+        """Return the process ids to signal for `name`, or an empty list if it has exited."""
         process = self._process(name)
         product = process if isinstance(process, Product) else getattr(process, "process", None)
         if product is not None and not product.alive:
             return []
-        # Kafka's nodes are processes of the one that was started; a device's function goes on when its agent does not.
+        # Kafka's nodes are child processes and must be signalled too. An agent's functions keep running while it is
+        # paused.
         return family(process.pid) if name == "log" else [process.pid]
 
     def _runs(self, name: str) -> bool:
@@ -237,11 +235,12 @@ class Chaos:
 
     def _stop(self, target: str) -> _Told:
         name = target if target in ("mqtt", "log") else self._name(target)
-        # Half of the pauses outlast the session: who wakes up then has lost its partitions, and does not know.
+        # Half of the pauses outlast the session, so the process resumes without knowing that it has lost its
+        # partitions.
         for_s = self.generator.choice([self.generator.uniform(0.1, 0.8), self.generator.uniform(1.5, 3.0) * SESSION_S])
         stopped = self._pids(name) if self._runs(name) else []
         _signal(stopped, signal.SIGSTOP)
-        # Who was killed meanwhile is not asked to go on: its id may be another's by then.
+        # Do not send SIGCONT to a process that was killed in the meantime, because its id may have been reused.
         self._due.append(_Due(time.monotonic() + for_s, name, lambda: _signal(
             [pid for pid in stopped if pid in self._pids(name)], signal.SIGCONT
         )))  # fmt: skip
@@ -268,7 +267,7 @@ class Chaos:
             offset_s = 0.0 if wrong else self._offset_s()
             file.seek(0)
             file.write(round(offset_s * 1e9).to_bytes(8, "little", signed=True))
-        # Whether rows have such times is seen at the end: `clocks_seen`.
+        # `clocks_seen()` checks at the end whether the jump had an effect.
         return f"{device} is off by {offset_s:+.0f} s", _met(False)
 
     def _offset_s(self) -> float:
@@ -278,7 +277,7 @@ class Chaos:
         return max(offset_s, EARLIEST_US / 1e6 + 86_400 - time.time())
 
     def _two(self, target: str) -> _Told:
-        """The two of a kind start at the same moment."""
+        """Restart both bridges or both workers at the same time."""
         kind = target.removesuffix("s")
         for name in (kind, f"{kind}-2"):
             self._process(name).kill()
@@ -289,7 +288,7 @@ class Chaos:
     # -- beside the faults -------------------------------------------------------------------------------------
 
     def _wait(self, seconds: float) -> None:
-        """Pass this time: what is due ends, what has ended is started again, nothing is wrong."""
+        """Wait for `seconds`, while running due actions, restarting processes and checking for violations."""
         until_s = time.monotonic() + seconds
         while True:
             now_s = time.monotonic()
@@ -302,8 +301,7 @@ class Chaos:
             time.sleep(min(0.05, until_s - now_s))
 
     def look_after(self) -> None:
-        """As a supervisor does it: start what killed itself at a crash point, and workers that lost the log. Anything
-        else that ends by itself is a fault of the product."""
+        """Restart processes killed at a crash point and workers that lost the log. Any other exit fails the test."""
         for name, product in (*self.chain.products.items(), *self.chain.others.items(), *self.chain.agents.items()):
             if product.alive or product.returncode is None or self._is_due(name):
                 continue
@@ -318,12 +316,12 @@ class Chaos:
         self.reader.check()
 
     def _is_due(self, name: str) -> bool:
-        """Whether it is dead, or stopped, on purpose."""
+        """Return whether the process is deliberately dead or paused."""
         return any(due.name == name for due in self._due)
 
 
 def _state(pid: int) -> str:
-    """As `ps` says it: T is stopped, Z has ended."""
+    """Return the process state as `ps` shows it: T for stopped, Z for exited."""
     try:
         return Path(f"/proc/{pid}/stat").read_text("utf-8", "replace").rpartition(")")[2].split()[0]
     except (FileNotFoundError, ProcessLookupError):
@@ -338,7 +336,7 @@ def _signal(pids: list[int], number: signal.Signals) -> None:
 
 
 def clock_file(directory: Path, device: str) -> Path:
-    """Where a device's clock is told how wrong it is."""
+    """Return the file that holds the offset of a device's clock."""
     return directory / f"clock-{device}"
 
 
@@ -360,8 +358,7 @@ OPTIONS = {
 def chaos_chain(
     services: Services, directory: Path, devices: list[str]
 ) -> Iterator[tuple[Chain, dict[str, LinkProxy]]]:
-    """A chain whose every connection to broker and log goes through a link that breaks, with two bridges, two workers
-    and devices whose clocks can be moved."""
+    """Start a chain with breakable links to the broker and the log, a spare bridge and worker, and movable clocks."""
     mqtt, log = services.mqtt, services.log
     environment: dict[str, dict[str, str]] = {
         "agent": {"PYTHONPATH": f"{ROOT / 'tests' / 'kit' / 'chaos_clock'}:{ROOT}", "KNOWN_ROWS": "5"}
@@ -387,7 +384,7 @@ def chaos_chain(
 
 
 def clock_jumps(directory: Path) -> int:
-    """How often the times of a device's rows jump in the lake, in the order in which it has made them."""
+    """Count the timestamp jumps in the lake, taking each device's rows in the order they were produced."""
     with lake.open(directory) as here:
         (found,) = here.query(_JUMPS, [STEP_S]).arrow().to_pylist()
     return int(found["jumps"])

@@ -1,7 +1,6 @@
-"""One chain that dies at every crash point in turn: who owns a point, how it comes to it, and what must hold after.
+"""Kill the processes of one pipeline at each crash point in turn, and check the lake after each kill.
 
-**Delivery**: every process is ended by its id with the `with` block. **Bounds**: a few devices with few rows, so that
-the lake stays small over all points.
+There are few devices with few rows, so that the lake stays small over the whole run.
 """
 
 from __future__ import annotations
@@ -54,14 +53,16 @@ COVERED_BY = {
     "replay.": "tests/integration/test_replay.py",
     "shards.": "tests/integration/test_bridge_points.py",
 }
-"""Points (or what their names begin with) that this chain does not come to, and the test that kills there; it must
-name each of them."""
+"""Prefixes of the crash points that this pipeline does not reach, and the test file that covers each.
+
+That file must contain the full name of each point.
+"""
 
 AT_START = ("agent.close", "agent.forget.", "agent.hello.", "bridge.hello.", "bridge.read_back.", "bridge.take_up.",
             "log.recover.", "log.sync.before_names", "worker.take_up.")  # fmt: skip
-"""Passed only when the process starts, or when a device connects to a bridge."""
+"""Crash points that are reached only at startup or when a device connects to a bridge."""
 TORN = ("log.recover.before_cut", "log.recover.cut")
-"""Passed only with a torn record at the end of a segment, as power loss leaves it."""
+"""Crash points that are reached only if a segment ends in a torn record, as after power loss."""
 
 _PASS_S = 4.0
 _START_S = 2 * DEADLINE_S
@@ -80,7 +81,7 @@ LOG_OPTIONS = ("--segment-bytes", "16384", "--upkeep-interval-ms", "200")
 
 
 def covered_by(point: str) -> str:
-    """The file with the test that kills at `point`; empty when this chain does."""
+    """Return the test file that covers `point`, or an empty string if this pipeline does."""
     return next((path for prefix, path in COVERED_BY.items() if point.startswith(prefix)), "")
 
 
@@ -97,16 +98,16 @@ def owner_of(point: CrashPoint) -> str:
 
 
 class PointsWorld:
-    """The chain, and what of it was already found in the lake."""
+    """The pipeline, and a record of which rows have already been checked."""
 
     def __init__(self, chain: Chain) -> None:
         self.chain = chain
         self.tested: list[str] = []
-        """Points at which it was killed, with all well after it."""
+        """The crash points that have passed."""
         self.compared = 0
-        """Rows that were what the ledgers say."""
+        """The number of rows that matched the ledgers."""
         self.watch = SnapshotWatch()
-        """Checks snapshots all the time, also while the killed one is not there."""
+        """Checks snapshots throughout, including while the killed process is down."""
         self._wrong: list[str] = []
         self._lake = lake.open(chain.lake)
         self._runs = RunWatch()
@@ -127,8 +128,8 @@ class PointsWorld:
         _write(file, point.name)
         at_start = point.name.startswith(AT_START) or point.name in TORN
         if at_start and name in self.chain.agents:
-            # What an agent does at its start is about an epoch of the run before, which begins with the first rows. One
-            # that has only just started comes there by itself, and leaves the next no such epoch.
+            # The agent's startup points need an epoch from the previous run, and an epoch begins with its first rows.
+            # An agent that has just started may reach the point without a restart.
             until(lambda: not product.alive or _has_rows(product), _START_S, f"rows of {name}")
             has_died = not product.alive
         else:
@@ -160,15 +161,15 @@ class PointsWorld:
         return not armed.alive
 
     def _tear_tails(self) -> None:
-        """What power loss in the middle of a write leaves: half a record behind the last whole one of each partition.
-        Earlier segments were synced before the next began."""
+        """Append a partial record to each partition's last segment, as power loss would. Earlier segments are always
+        synced.
+        """
         for folder in (self.chain.directory / "log").glob("*-*/"):
             with max(folder.glob("*.log")).open("ab") as file:
                 file.write(b"\x00" * 20 + b"torn")
 
     def check(self) -> None:
-        """All that the spools have accepted so far lands; row by row it is what the ledgers say, and the snapshots on
-        the way agree with themselves."""
+        """Assert that all rows accepted so far land and match the ledgers, and that every snapshot is consistent."""
         spools = dict(zip(self.chain.devices, self.chain.spools(), strict=True))
 
         def unchecked() -> dict[tuple[str, int], int]:
@@ -207,7 +208,7 @@ class PointsWorld:
         return all(self.watch.highest.get(key, 0) >= mark for key, mark in marks.items())
 
     def look(self) -> None:
-        """Check the lake's snapshot; what is wrong fails the next `check`."""
+        """Check the current snapshot. A violation fails the next `check()`."""
         self._wrong += self.watch.violations(self._lake.snapshot())
 
     def _in_lake(self, from_us: int) -> Iterator[Row]:

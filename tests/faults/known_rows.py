@@ -1,7 +1,7 @@
-"""A device function with known rows: two series whose row n is n and n / 7, whatever is killed around it.
+"""A device function with predictable rows: row n has the value n or n / 7, in two alternating series.
 
-**Delivery**: what the spool accepted of it is in the spool's ledger, and what it has made in a file of its own
-(`tests/kit/chaos_runs.py`). **Bounds**: KNOWN_ROWS rows a call, ten calls a second.
+It returns KNOWN_ROWS rows per call, ten times a second, and records what it produced in a file (see
+tests/kit/chaos_runs.py).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import os
 from edge_agent import every
 from tests.kit.chaos_runs import WAVE, Run
 
-# The processes of functions look at no PYTHONPATH, from which the agent has its clock that jumps.
+# Function processes ignore PYTHONPATH, which is how the agent gets its movable clock, so import it here.
 importlib.import_module("tests.kit.chaos_clock.sitecustomize")
 
 ROWS = int(os.environ.get("KNOWN_ROWS", "20"))

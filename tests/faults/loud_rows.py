@@ -1,6 +1,6 @@
-"""A device function with much to say: few readings a call, under long names that do not compress, ten calls a second.
+"""A device function that produces about 25 kB per call, ten times a second, using long names that compress badly.
 
-**Delivery**: as that of `known_rows.py`. **Bounds**: NAMES names of CHARACTERS each, so about 25 kB a call.
+It records what it produced in the same way as `known_rows.py`.
 """
 
 from __future__ import annotations

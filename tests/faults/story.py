@@ -1,8 +1,6 @@
-"""One story of chaos from beginning to end, for the tests and for long runs (`make chaos`).
+"""Run the chaos and back-pressure scenarios from start to finish, for the tests and for `make chaos`.
 
-    python -m tests.faults.story --minutes 30 --seed 7 --services real
-
-**Delivery**: everything is held against each other at the end. **Bounds**: those of its parts.
+python -m tests.faults.story --minutes 30 --seed 7 --services real
 """
 
 from __future__ import annotations
@@ -40,7 +38,7 @@ _DRAIN_S = 5 * DEADLINE_S
 
 @dataclass(frozen=True, slots=True)
 class Story:
-    """How it went in words, and what can be added up."""
+    """The summary and the counts of one chaos run."""
 
     text: str
     faults: int
@@ -50,10 +48,11 @@ class Story:
 def chaos(
     services: Services, directory: Path, seed: int, *, faults: int = 0, for_s: float = 0.0, snapshots: int = 0
 ) -> Story:
-    """At least so many faults, for so long, and so many snapshots checked; then all drains and is held against each
-    other. The figures.
+    """Inject faults until `faults`, `for_s` and `snapshots` are all reached, then drain and compare spools, log and
+    lake.
 
-    AssertionError names the seed and the faults in their order."""
+    An AssertionError includes the seed and the faults in order.
+    """
     print(f"\n{services.kind}: chaos with seed {seed} (EDGEWATER_SEED={seed} repeats the faults)", flush=True)
     with (
         chaos_chain(services, directory, DEVICES) as (chain, links),
@@ -93,8 +92,11 @@ def _settled(chain: Chain, services: Services) -> bool:
 
 
 def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[str, Peaks]:
-    """Under load the lake refuses writes for so long, and the embedded log is stopped for half of that; then all lands.
-    Return the figures as text, and the peaks of memory."""
+    """Make the lake refuse writes for `for_s` seconds and pause the log for half of that, then check that all rows
+    land.
+
+    Return a summary and the memory peaks.
+    """
     requires("small-disk")
     with (
         small_disk(directory / "lake", LAKE_DISK),
@@ -116,7 +118,7 @@ def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[st
 
 
 def main(arguments: list[str]) -> int:
-    """A long run."""
+    """Run both scenarios for the duration given on the command line."""
     parser = argparse.ArgumentParser(description="Random chaos for some minutes, then a lake that stands still.")
     parser.add_argument("--minutes", type=float, default=5)
     parser.add_argument("--seed", type=int, default=None, help="repeats the faults of a run; without it a new one")
@@ -129,7 +131,8 @@ def main(arguments: list[str]) -> int:
             (Path(directory) / name).mkdir()
         with start(Path(directory) / "chaos") as services:
             print(chaos(services, Path(directory) / "chaos", seed, for_s=given.minutes * 60).text, flush=True)
-        # Ten minutes in a run of half an hour; the log that can be stopped as a process is the embedded one.
+        # This takes ten minutes with `--minutes 30`. It uses the embedded log, which is a single process that can be
+        # paused.
         with embedded_services(Path(directory) / "standing") as services:
             try:
                 figures, peaks = back_pressure(services, Path(directory) / "standing", max(60.0, given.minutes * 20))

@@ -1,4 +1,4 @@
-"""A lake that refuses everything under load: nobody's memory grows without bound, and all lands afterwards."""
+"""Record the peak memory of each process while the lake refuses writes under load."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ STAND_STILL_S = 20.0
 
 @pytest.mark.timeout(600)
 @pytest.mark.usefixtures("executed")
-def test_a_lake_that_stands_still_fills_nobodys_memory(tmp_path: Path, record_property) -> None:
-    """Under load the lake refuses writes for 20 seconds, the log stands still for half of them; then all lands."""
+def test_worker_buffer_stays_bounded_and_all_rows_land_after_the_lake_refuses_writes(
+    tmp_path: Path, record_property
+) -> None:
     with embedded_services(tmp_path) as services:
         figures, peaks = back_pressure(services, tmp_path, STAND_STILL_S)
     print(f"figure: {figures}")

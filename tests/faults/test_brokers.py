@@ -1,4 +1,4 @@
-"""One of three brokers dies under load: its devices go on at the others, and come back."""
+"""Test device failover when one of three brokers is killed under load."""
 
 from __future__ import annotations
 
@@ -25,8 +25,10 @@ def _agents(chain: Chain) -> dict[str, dict[str, Any]]:
 
 
 def _settled(chain: Chain) -> dict[str, Any]:
-    """Where each agent is when none has moved for a while: one whose first broker did not answer at once goes back to
-    that one, and to no other."""
+    """Return each agent's broker once no agent has switched for a while.
+
+    An agent whose first broker was slow to respond later returns to that broker.
+    """
     found: dict[str, Any] = {}
     since_s = time.monotonic()
 
@@ -42,10 +44,9 @@ def _settled(chain: Chain) -> dict[str, Any]:
 
 
 @pytest.mark.real
-def test_one_of_three_brokers_is_killed_under_load(
+def test_devices_fail_over_from_a_killed_broker_and_return_with_each_row_landing_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, record_property
 ) -> None:
-    """Each row lands once; the dead broker's devices flow again, and return to it when it is back."""
     requires("mosquitto")
     for name, value in (
         ("AGENT__MQTT_VERSION", "5"), ("BRIDGE__MQTT_VERSION", "5"), ("AGENT__BROKER_RETURN_S", str(RETURN_S)),

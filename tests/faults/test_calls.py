@@ -1,4 +1,4 @@
-"""Calls to simulated devices behind Mosquitto, which are killed, stopped, slowed and cut off."""
+"""Test calls to simulated devices behind Mosquitto that are killed, paused, slowed down or disconnected."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.kit.wait import PATIENCE, until
 pytestmark = [pytest.mark.long, pytest.mark.real]
 
 TIMEOUT_S = 2 * PATIENCE
-"""Callers and devices share one process, which a busy machine holds up. It is shorter than a trouble lasts."""
+"""The call timeout. It allows for a busy machine, but is shorter than the time for which a device fails."""
 RULES = f"""calls = [
   {{function = "safe", safe = true, timeout_s = {TIMEOUT_S}, strategy = "round-robin"}},
   {{function = "keyed", strategy = "hash", key = "k", timeout_s = {TIMEOUT_S}}},
@@ -34,12 +34,12 @@ def mesh(tmp_path):
         assert "Traceback" not in started.tail()
 
 
-def test_fifty_devices_of_which_some_are_always_in_trouble(mesh, seed, record_property) -> None:
-    """Seven at any time, each for 14 s. `alone` calls a device of its own choice, as one would without the mesh."""
+def test_routed_calls_succeed_more_often_than_direct_calls_while_devices_fail(mesh, seed, record_property) -> None:
+    """Seven of the fifty devices are failing at any time, each for 14 s. The `alone` calls pick a device themselves."""
     broker, _, port = mesh
     generator, answers = random.Random(seed), {"safe": {}, "once": {}, "alone": {}}
 
-    # A deadline begins when the gateway reads the call: on a busy machine no queue may grow before it.
+    # A call's deadline starts when the gateway reads it, so limit concurrency to keep calls from queueing before that.
     under_way = asyncio.Semaphore(32)
 
     async def call(kind, number):
@@ -86,8 +86,7 @@ def test_fifty_devices_of_which_some_are_always_in_trouble(mesh, seed, record_pr
 
 
 @pytest.mark.story
-def test_what_is_tried_again_and_what_is_not(mesh) -> None:
-    """A failure of what is safe, while the budget lasts; a device that is gone, always; nothing else."""
+def test_gateway_retries_only_safe_calls_within_the_budget_and_avoids_dead_devices(mesh) -> None:
     broker, _, port = mesh
 
     async def story():
@@ -125,8 +124,7 @@ def test_what_is_tried_again_and_what_is_not(mesh) -> None:
     asyncio.run(story())
 
 
-def test_a_broker_that_goes_and_comes(mesh) -> None:
-    """A clear no meanwhile."""
+def test_gateway_refuses_calls_while_the_broker_is_down_and_recovers_afterwards(mesh) -> None:
     broker, started, port = mesh
 
     async def answer(devices):

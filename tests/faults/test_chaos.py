@@ -1,5 +1,4 @@
-"""Random chaos, on the embedded services and on Mosquitto with Kafka: whatever happens, each row lands exactly once,
-and readers see one state all the time."""
+"""Inject random faults, and check that each row lands exactly once and that every snapshot is consistent."""
 
 from __future__ import annotations
 
@@ -12,7 +11,7 @@ from tests.kit.services import embedded_services, real_services
 
 FAULTS = {"embedded": 150, "real": 36}
 SNAPSHOTS = {"embedded": 400, "real": 200}
-"""Each run draws others; `make chaos` goes on for as long as it is told."""
+"""The minimum number of snapshots to check. Use `make chaos` for longer runs."""
 
 
 def _tell(story: Story) -> None:
@@ -20,15 +19,13 @@ def _tell(story: Story) -> None:
 
 
 @pytest.mark.timeout(900)
-def test_chaos_on_embedded_services(tmp_path: Path, seed: int) -> None:
-    """Faults by the hundred: the lake equals the ledgers, and no snapshot was ever torn."""
+def test_each_row_lands_once_under_random_faults_on_embedded_services(tmp_path: Path, seed: int) -> None:
     with embedded_services(tmp_path) as services:
         _tell(chaos(services, tmp_path, seed, faults=FAULTS["embedded"], snapshots=SNAPSHOTS["embedded"]))
 
 
 @pytest.mark.real
 @pytest.mark.timeout(900)
-def test_chaos_on_mosquitto_and_kafka(tmp_path: Path, seed: int) -> None:
-    """The same with Mosquitto and Apache Kafka."""
+def test_each_row_lands_once_under_random_faults_on_mosquitto_and_kafka(tmp_path: Path, seed: int) -> None:
     with real_services(tmp_path) as services:
         _tell(chaos(services, tmp_path, seed, faults=FAULTS["real"], snapshots=SNAPSHOTS["real"]))

@@ -1,4 +1,4 @@
-"""The checker of the fault tests finds each kind of violation: every one is made here behind the lake's back."""
+"""Test that the checker used by the fault tests detects each kind of violation, by corrupting its inputs directly."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ ROWS = 3
 
 
 def _rows(spool: Path) -> pa.Table:
-    """What the ledger says, as the lake has it."""
+    """Return the ledger's rows in the schema of the `readings` table."""
     found = list(ledger_rows(spool))
     count = len(found)
     columns = {
@@ -83,11 +83,11 @@ class Landed:
             return here._commits.chain("readings", 0).transaction
 
     def snapshot(self) -> lake.Snapshot:
-        """The newest."""
+        """Return the latest snapshot."""
         return lake.open(self.lake).snapshot()
 
     def end(self) -> str:
-        """What the check at the end finds, as one text."""
+        """Return the violations of the final check as one string."""
         return "\n".join(end_violations({DEVICE: self.spool}, self.lake, self.log).violations)
 
     def rewrite(self, table: str, change: Callable[[pa.Table], pa.Table], file: int = 0) -> None:
@@ -98,13 +98,13 @@ class Landed:
 
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Landed:
-    """A place where all is well, of which each test takes a copy."""
+    """Build a consistent spool, log and lake once for the module."""
     return Landed(tmp_path_factory.mktemp("whole"))
 
 
 @pytest.fixture
 def landed(whole: Landed, tmp_path: Path) -> Landed:
-    """A place where all is well."""
+    """Return a copy of `whole` that the test may corrupt."""
     mine = copy.copy(whole)
     mine.directory = shutil.copytree(whole.directory, tmp_path / "copy")
     mine.lake, mine.spool = mine.directory / "lake", mine.directory / "spool.sqlite"
@@ -115,8 +115,7 @@ def _with(table: pa.Table, column: str, values: pa.Array) -> pa.Table:
     return table.set_column(table.schema.get_field_index(column), table.schema.field(column), values)
 
 
-def test_nothing_is_found_where_all_is_well(landed: Landed) -> None:
-    """No violation; every row counted."""
+def test_checker_finds_no_violation_in_a_consistent_lake(landed: Landed) -> None:
     assert snapshot_violations(landed.snapshot()) == ([], BATCHES * ROWS)
     assert SnapshotWatch().violations(landed.snapshot()) == []
     end = end_violations({DEVICE: landed.spool}, landed.lake, landed.log)
@@ -157,14 +156,15 @@ SABOTAGES: dict[str, tuple[Callable[[Landed], None], str]] = {
 
 
 def _without_sizes(monkeypatch: pytest.MonkeyPatch) -> SnapshotWatch:
-    """A watch that has to read the rows: it neither asks by SQL now, nor sees that a file was written anew."""
+    """Return a watch that can detect corruption only by reading rows, without SQL or file size checks."""
     monkeypatch.setattr(SnapshotWatch, "_lost_files", lambda *_: ())
     return SnapshotWatch(transactions=1)
 
 
 @pytest.mark.parametrize("name", SABOTAGES)
-def test_a_snapshot_that_disagrees_is_found(name: str, landed: Landed, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By SQL, by the reader that looks at new files only, and at the end."""
+def test_checker_detects_corrupted_rows_by_sql_by_file_and_at_the_end(
+    name: str, landed: Landed, monkeypatch: pytest.MonkeyPatch
+) -> None:
     sabotage, said = SABOTAGES[name]
     sabotage(landed)
     by_sql, _ = snapshot_violations(landed.snapshot())
@@ -176,8 +176,7 @@ def test_a_snapshot_that_disagrees_is_found(name: str, landed: Landed, monkeypat
     assert landed.end()
 
 
-def test_a_table_ahead_of_another_is_found(landed: Landed) -> None:
-    """Raw rows of a transaction without its aggregates."""
+def test_watch_detects_raw_rows_committed_without_their_aggregates(landed: Landed) -> None:
     with lake.open(landed.lake) as here:
         rows = _rows(landed.spool)
         more = _with(rows.slice(0, ROWS), "seq", pa.array([BATCHES + 1] * ROWS, rows.schema.field("seq").type))
@@ -186,8 +185,7 @@ def test_a_table_ahead_of_another_is_found(landed: Landed) -> None:
 
 
 @pytest.mark.parametrize("table", ["readings", "readings_1m"])
-def test_a_file_that_is_gone_is_found(table: str, landed: Landed) -> None:
-    """Also when the snapshot is the same as a moment ago; and one that was cut."""
+def test_watch_detects_a_truncated_or_missing_file_in_an_unchanged_snapshot(table: str, landed: Landed) -> None:
     watch = SnapshotWatch()
     assert watch.violations(landed.snapshot()) == watch.violations(landed.snapshot()) == []
     assert watch.snapshots == 2
@@ -201,8 +199,7 @@ def test_a_file_that_is_gone_is_found(table: str, landed: Landed) -> None:
     assert f"{path} is gone" in watch.violations(landed.snapshot())[0]
 
 
-def test_a_reader_that_goes_back_is_found(landed: Landed) -> None:
-    """An older snapshot after a newer one; a table whose version went back."""
+def test_watch_detects_an_older_snapshot_after_a_newer_one(landed: Landed) -> None:
     with lake.open(landed.lake) as here:
         new, old = here.snapshot(), here.snapshot(2)
     watch = SnapshotWatch()
@@ -213,8 +210,7 @@ def test_a_reader_that_goes_back_is_found(landed: Landed) -> None:
     assert "went from version" in found
 
 
-def test_a_value_that_only_the_ledger_knows_is_found(landed: Landed) -> None:
-    """Raw rows and aggregates agree with each other, and not with what the spool accepted."""
+def test_end_check_detects_a_consistent_lake_that_differs_from_the_ledger(landed: Landed) -> None:
     for table in ("readings", "readings_1m"):
 
         def moved(rows: pa.Table) -> pa.Table:
@@ -225,8 +221,7 @@ def test_a_value_that_only_the_ledger_knows_is_found(landed: Landed) -> None:
     assert "ledgers and lake differ" in landed.end()
 
 
-def test_rows_that_never_landed_are_found(landed: Landed) -> None:
-    """The spool accepted one more batch than log and lake have."""
+def test_end_check_detects_accepted_rows_that_never_landed(landed: Landed) -> None:
     spool = open_spool(landed.spool.parent, settings=SpoolSettings(ledger=True), first_random=2)
     accepted(spool, batch(9.0, rows=ROWS))
     spool.close()
@@ -235,15 +230,13 @@ def test_rows_that_never_landed_are_found(landed: Landed) -> None:
     assert "though all is drained" in found
 
 
-def test_a_device_that_trimmed_too_early_is_found(landed: Landed) -> None:
-    """Trimmed up to a seq that the log does not have."""
+def test_end_check_detects_a_spool_trimmed_beyond_the_log(landed: Landed) -> None:
     landed.log = replace(landed.log, acknowledgements={(DEVICE, landed.epoch): BATCHES - 1})
     assert f"trimmed epoch {landed.epoch} up to {BATCHES}, the log has it up to {BATCHES - 1}" in landed.end()
     assert spool_epochs(landed.spool) == {landed.epoch: (BATCHES, BATCHES)}
 
 
-def test_offsets_that_disagree_are_found(landed: Landed) -> None:
-    """A lake beyond the log's end, one that is behind it, one whose dedup state is not that of the log's records."""
+def test_end_check_detects_offsets_and_dedup_state_that_differ_from_the_log(landed: Landed) -> None:
     landed.log = replace(landed.log, ends={0: BATCHES - 1})
     assert "the lake is at offset 4, the log ends at 3" in landed.end()
     landed.log = replace(landed.log, ends={0: BATCHES + 1})
@@ -252,8 +245,7 @@ def test_offsets_that_disagree_are_found(landed: Landed) -> None:
     assert "the lake's dedup state differs" in landed.end()
 
 
-def test_a_ledger_that_was_changed_is_found(landed: Landed) -> None:
-    """A batch in the lake that no ledger has."""
+def test_end_check_detects_a_landed_batch_that_is_in_no_ledger(landed: Landed) -> None:
     connection = sqlite3.connect(landed.spool)
     connection.execute("DELETE FROM ledger WHERE seq = ?", (BATCHES,))
     connection.commit()
@@ -261,8 +253,9 @@ def test_a_ledger_that_was_changed_is_found(landed: Landed) -> None:
     assert "ledgers and lake differ" in landed.end()
 
 
-def test_rows_that_nobody_has_stored_are_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A function's own count misses what ledger and lake both lack: a hole, and an end that is too long."""
+def test_run_watch_detects_rows_missing_from_both_ledger_and_lake(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv(RUNS_VARIABLE, str(tmp_path / DEVICE))
     run = Run()
     names = {n: run.name(WAVE if n % 2 else "other") for n in run.take(5)} | {n: run.name("other") for n in run.take(5)}
@@ -278,8 +271,8 @@ def test_rows_that_nobody_has_stored_are_found(tmp_path: Path, monkeypatch: pyte
     assert watch.lost_ends(tmp_path) == [f"run 0 of {DEVICE} made 195 rows, 10 have landed"]
 
 
-def test_the_most_that_a_killed_agent_takes_with_it_is_no_violation(embedded_mqtt, tmp_path: Path) -> None:
-    """The agent stands still until its function does too, and is killed: the worst case, which chaos seldom draws."""
+def test_run_watch_tolerates_the_worst_case_loss_of_a_killed_agent(embedded_mqtt, tmp_path: Path) -> None:
+    """The agent is paused until its function blocks, and is then killed. Random faults rarely produce this case."""
     runs = tmp_path / "runs"
     command = edgewater(
         "agent", "run", FUNCTION, "--device", DEVICE, "--mqtt", embedded_mqtt.url, "--dir", tmp_path,

@@ -1,4 +1,4 @@
-"""kill -9 at every named crash point of the product, one test a point, in a whole chain that goes on after each."""
+"""Kill a process at each named crash point of the product. There is one test per point, all on one pipeline."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ CORE_POINTS = {
 
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PointsWorld]:
-    """One chain for all points; its figures at the end."""
+    """Start one pipeline for all crash points, and print its statistics at the end."""
     with points_world(tmp_path_factory.mktemp("points")) as started:
         yield started
         watch = started.watch
@@ -55,8 +55,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PointsWorld]:
     "point",
     [pytest.param(point, id=point.name, marks=[pytest.mark.core] * (point.name in CORE_POINTS)) for point in HERE],
 )
-def test_a_kill_at(point: CrashPoint, world: PointsWorld) -> None:
-    """The process that owns the point dies there and starts again: each accepted row lands once."""
+def test_each_row_lands_once_after_a_kill_at_the_crash_point(point: CrashPoint, world: PointsWorld) -> None:
     world.die_at(point)
     world.check()
     world.tested.append(point.name)
@@ -64,9 +63,8 @@ def test_a_kill_at(point: CrashPoint, world: PointsWorld) -> None:
 
 
 @pytest.mark.parametrize("point", [point for point in POINTS if covered_by(point.name)], ids=lambda point: point.name)
-def test_another_test_kills_at(point: CrashPoint) -> None:
-    """A value in the test that is to do it names the point; when every suite has run, a process has killed itself
-    there, and it counts as tested."""
+def test_unreached_crash_point_is_covered_by_another_test(point: CrashPoint) -> None:
+    """The other test must name the point. After a run of all suites, a process must also have been killed there."""
     test = covered_by(point.name)
     tree = ast.parse((ROOT / test).read_text("utf-8"))
     values = {node.value.partition(":")[0] for node in ast.walk(tree) if isinstance(node, ast.Constant)
@@ -83,8 +81,7 @@ def test_every_core_point_exists() -> None:
     assert not CORE_POINTS - {point.name for point in HERE}
 
 
-def test_the_list_is_whole() -> None:
-    """There are enough points, each table entry is of use, and what cannot be told from the source is an error."""
+def test_crash_point_scan_finds_all_listed_prefixes_and_rejects_dynamic_names() -> None:
     assert len(POINTS) >= POINTS_MIN
     unused = [prefix for prefix in COVERED_BY if not any(point.name.startswith(prefix) for point in POINTS)]
     assert not unused, unused

@@ -1,4 +1,4 @@
-"""A job with every kind of step, alarms and results that go out, while their processes and the worker are killed."""
+"""Test a job with every kind of step, alarms and forwarded results under kills and a full disk."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ file = "{}"
 
 
 def modelled(rows):
-    """Table -> its times and values."""
+    """Return the expected times and values of each table."""
     sums, finals, totals = Counter(), Counter(), []
     for row in rows:
         second = row["ts"].replace(microsecond=0)
@@ -76,8 +76,9 @@ def modelled(rows):
 
 @contextlib.contextmanager
 def equal_afterwards(folder):
-    """`edgewater up` on `data` in the folder. After the block each result and each alarm is there once, and each
-    message at least once, under one id."""
+    """Run `edgewater up`. After the block, assert that each result and alarm is stored once, and that each message was
+    sent at least once under a single id.
+    """
     told = folder / "told.jsonl"
     for name, text in (("saw.py", FUNCTION), ("kinds.py", JOB), ("edgewater.toml", SETTINGS.format(told))):
         (folder / name).write_text(text)
@@ -116,14 +117,13 @@ def equal_afterwards(folder):
 
 
 def status(up, part):
-    """What this part of it says; empty before it has."""
+    """Return the status of a service, or an empty dict if it has not written one yet."""
     return read_status(up.directory / "run", part) or {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(400)
-def test_equal_to_the_model(tmp_path, seed) -> None:
-    """Each part is killed twice, with new rows in between."""
+def test_job_results_and_alarms_match_the_model_after_each_service_is_killed_twice(tmp_path, seed) -> None:
     parts, killed = ["worker", "worker-kinds", "alarms"] * 2, {None}
     with equal_afterwards(tmp_path) as up:
         for part in random.Random(seed).sample(parts, len(parts)):
@@ -136,8 +136,7 @@ def test_equal_to_the_model(tmp_path, seed) -> None:
 @pytest.mark.story
 @pytest.mark.long
 @pytest.mark.timeout(400)
-def test_equal_to_the_model_after_a_full_disk(tmp_path) -> None:
-    """Job and alarms have rows to work on when the lake's disk is full: they say so, wait, and go on."""
+def test_job_results_and_alarms_match_the_model_after_a_full_disk(tmp_path) -> None:
     requires("small-disk")
     disk = tmp_path / "data" / "lake"
     with small_disk(disk, "256m"), equal_afterwards(tmp_path) as up:
@@ -149,7 +148,7 @@ def test_equal_to_the_model_after_a_full_disk(tmp_path) -> None:
         until(lambda: up.rows() > before + 20, 2 * DEADLINE_S, "a whole tooth of the saw")
         os.kill(pids["worker"], signal.SIGSTOP)
         with filled(disk):
-            # One after the other, since what one clears away is room for the next.
+            # Resume them one at a time, because space that one frees would let the next one write.
             for part, pid in pids.items():
                 os.kill(pid, signal.SIGCONT)
                 until(lambda: "no space left" in str(status(up, part)), what=f"{part} to name the disk")  # noqa: B023

@@ -1,4 +1,4 @@
-"""The link that breaks does break, and only when it is told to."""
+"""Test that `LinkProxy` injects each network fault on request and otherwise forwards data."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ HOST = "127.0.0.2"
 
 @pytest.fixture
 def link() -> Iterator[LinkProxy]:
-    """A link to a server that sends back what it gets, and says 127.0.0.1 where the link says 127.0.0.2."""
+    """Start a proxy to an echo server. The proxy rewrites 127.0.0.1 to 127.0.0.2 in the responses."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
 
@@ -41,7 +41,7 @@ def link() -> Iterator[LinkProxy]:
 
 @pytest.fixture
 def client(link: LinkProxy) -> Iterator[socket.socket]:
-    """A connection through it."""
+    """Open a connection through the proxy."""
     with socket.create_connection((HOST, link.port), timeout=DEADLINE_S) as connection:
         yield connection
 
@@ -51,14 +51,12 @@ def _echo(client: socket.socket, data: bytes = b"hello") -> bytes:
     return client.recv(100)
 
 
-def test_a_whole_link_passes_everything(client: socket.socket) -> None:
-    """What is sent comes back; where the server says its address, the link's is there."""
+def test_proxy_forwards_data_and_rewrites_the_server_address(client: socket.socket) -> None:
     assert _echo(client) == b"hello"
     assert _echo(client, b"at 127.0.0.1!") == b"at 127.0.0.2!"
 
 
-def test_a_cut_resets_connections(client: socket.socket, link: LinkProxy) -> None:
-    """Of one connection all; a new one works."""
+def test_cut_resets_open_connections_and_allows_new_ones(client: socket.socket, link: LinkProxy) -> None:
     _echo(client)
     assert link.cut(1.0, random.Random(1)) == 1
     with pytest.raises(ConnectionError):
@@ -68,8 +66,7 @@ def test_a_cut_resets_connections(client: socket.socket, link: LinkProxy) -> Non
         assert _echo(again) == b"hello"
 
 
-def test_a_slow_link_is_slow_for_its_time(client: socket.socket, link: LinkProxy) -> None:
-    """Both ways take longer, then no more."""
+def test_slow_link_delays_both_directions(client: socket.socket, link: LinkProxy) -> None:
     _echo(client)
     slowness = link.slow(0.2, 1.0)
     assert slowness.pieces == 0
@@ -79,8 +76,9 @@ def test_a_slow_link_is_slow_for_its_time(client: socket.socket, link: LinkProxy
     assert time.monotonic() - began_s >= 0.4
 
 
-def test_half_open_means_silence_and_then_a_reset(client: socket.socket, link: LinkProxy) -> None:
-    """Old and new connections say nothing, though they look open; after that they are reset."""
+def test_half_open_link_is_silent_and_then_resets_old_and_new_connections(
+    client: socket.socket, link: LinkProxy
+) -> None:
     _echo(client)
     assert link.half_open(0.5, 1.0, random.Random(1)) == 1
     client.settimeout(0.2)

@@ -1,4 +1,4 @@
-"""kill -9 while a lake is made in an object store, which is tried for conditional puts first: the next one makes it."""
+"""Kill a process while it probes an object store for conditional puts, before it creates a lake there."""
 
 from __future__ import annotations
 
@@ -19,8 +19,9 @@ POINTS = ("lake.probe.before_link:1", "lake.probe.after_link:1", "lake.probe.aft
 TRANSACTIONS = 2
 
 
-def test_killed_while_the_store_is_tried(moto: Moto, monkeypatch: pytest.MonkeyPatch) -> None:
-    """At each point there is no lake yet; whoever comes next makes it, and what the probe has left hinders nobody."""
+def test_lake_is_created_on_the_next_attempt_after_a_kill_during_the_store_probe(
+    moto: Moto, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name, value in moto.environment().items():
         monkeypatch.setenv(name, value)
     moto.make_bucket(BUCKET)

@@ -1,4 +1,6 @@
-"""The agent as a process, with a broker and the least of a bridge: what its spool accepted arrives, whatever dies."""
+"""Test the agent as a process, against a broker and a minimal bridge. Every batch that the spool accepts must arrive,
+whichever process is killed.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +56,7 @@ def broker(request: pytest.FixtureRequest) -> Server:
 
 
 class Agent(Product):
-    """An agent process with a function that counts, and its spool."""
+    """An agent process. By default it runs a function that counts upwards."""
 
     def __init__(self, tmp_path: Path, urls: str, *options: str, file: str | None = COUNTING) -> None:
         self.spool = tmp_path / "spool"
@@ -70,7 +72,7 @@ class Agent(Product):
         super().__init__(tmp_path / "run", f"agent-{DEVICE}", command)
 
     def until_accepted(self, rows: int) -> dict[str, Any]:
-        """Wait until this process's spool has accepted so many rows; its status."""
+        """Wait until this process has accepted at least `rows` rows, and return its status."""
 
         def enough() -> dict[str, Any] | None:
             status = self.status()
@@ -79,13 +81,13 @@ class Agent(Product):
         return until(enough, what=f"{rows} rows accepted: {self.tail()}")
 
     def ledger(self) -> list[bytes]:
-        """What its spool accepted, over all starts."""
+        """Return the messages that the spool has accepted over all starts, sorted."""
         return sorted(read_ledger(self.spool))
 
 
 @pytest.fixture
 def responder(broker: Any) -> Iterator[Acknowledger]:
-    """A bridge of the least kind at the broker."""
+    """Run a minimal bridge that acknowledges batches."""
     with Acknowledger(broker.port) as found:
         yield found
 
@@ -96,8 +98,9 @@ def url(broker: Any) -> str:
 
 
 @pytest.mark.story
-def test_what_was_accepted_arrives(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
-    """Rows of a function go through spool and broker in order; on SIGTERM the agent drains and ends with status 0."""
+def test_agent_delivers_accepted_rows_and_exits_0_after_draining_on_sigterm(
+    tmp_path: Path, broker: Any, responder: Acknowledger
+) -> None:
     with Agent(tmp_path, url(broker)) as agent:
         agent.until_accepted(300)
         assert agent.terminate() == 0
@@ -112,8 +115,7 @@ def test_what_was_accepted_arrives(tmp_path: Path, broker: Any, responder: Ackno
 
 
 @pytest.mark.story
-def test_the_built_in_function(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
-    """Without a file the agent measures this machine."""
+def test_agent_without_a_function_file_sends_host_metrics(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     with Agent(tmp_path, url(broker), file=None) as agent:
         agent.until_accepted(20)
         assert agent.terminate() == 0
@@ -123,8 +125,7 @@ def test_the_built_in_function(tmp_path: Path, broker: Any, responder: Acknowled
     assert {"load_1m", "memory_used_bytes", "cpu_percent"} <= set(names)
 
 
-def test_a_broker_that_is_killed_loses_nothing(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
-    """kill -9 of the broker, twice, with batches under way: what it had acknowledged and lost is sent again."""
+def test_agent_loses_no_batch_when_the_broker_is_killed(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     with Agent(tmp_path, url(broker)) as agent:
         for round_ in (1, 2):
             agent.until_accepted(200 * round_)
@@ -137,8 +138,9 @@ def test_a_broker_that_is_killed_loses_nothing(tmp_path: Path, broker: Any, resp
 
 
 @pytest.mark.story
-def test_an_agent_that_is_killed_loses_nothing(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
-    """kill -9 of the agent, three times: each start makes a new epoch, drains the old ones, and closes each of them."""
+def test_agent_drains_and_closes_earlier_epochs_after_being_killed(
+    tmp_path: Path, broker: Any, responder: Acknowledger
+) -> None:
     agent = Agent(tmp_path, url(broker))
     for _ in range(3):
         agent.start()
@@ -155,8 +157,9 @@ def test_an_agent_that_is_killed_loses_nothing(tmp_path: Path, broker: Any, resp
 
 
 @pytest.mark.parametrize("point", CRASH_POINTS)
-def test_a_crash_at_any_point_loses_nothing(tmp_path: Path, embedded_mqtt: Any, point: str) -> None:
-    """Killed before or after a commit, a send, a trim: after a restart everything accepted has arrived once."""
+def test_agent_delivers_each_batch_once_after_a_kill_at_a_crash_point(
+    tmp_path: Path, embedded_mqtt: Any, point: str
+) -> None:
     with Acknowledger(embedded_mqtt.port) as responder:
         agent = Agent(tmp_path, url(embedded_mqtt))
         agent.environment["EDGEWATER_CRASH_POINT"] = point
@@ -169,8 +172,7 @@ def test_a_crash_at_any_point_loses_nothing(tmp_path: Path, embedded_mqtt: Any, 
         assert sorted(responder.accepted) == agent.ledger()
 
 
-def test_a_crash_while_closing_an_epoch(tmp_path: Path, embedded_mqtt: Any) -> None:
-    """Killed between the close record and forgetting the epoch: the close is sent again, and harmless."""
+def test_agent_killed_while_closing_an_epoch_sends_the_close_record_again(tmp_path: Path, embedded_mqtt: Any) -> None:
     with Acknowledger(embedded_mqtt.port) as responder:
         agent = Agent(tmp_path, url(embedded_mqtt))
         with agent:
@@ -187,8 +189,9 @@ def test_a_crash_while_closing_an_epoch(tmp_path: Path, embedded_mqtt: Any) -> N
         assert sorted(responder.accepted) == agent.ledger()
 
 
-def test_without_a_bridge_the_batches_wait(tmp_path: Path, embedded_mqtt: Any) -> None:
-    """Nobody answers: the agent says how many batches wait, ends with status 3, and a later start sends them."""
+def test_agent_without_a_bridge_exits_3_and_sends_its_batches_on_the_next_start(
+    tmp_path: Path, embedded_mqtt: Any
+) -> None:
     agent = Agent(tmp_path, url(embedded_mqtt), "--drain-timeout-s", "0.5")
     with agent:
         agent.until_accepted(50)
@@ -201,8 +204,7 @@ def test_without_a_bridge_the_batches_wait(tmp_path: Path, embedded_mqtt: Any) -
         assert {wire.message_header(message).kind for message in responder.accepted} == {Kind.BATCH}
 
 
-def test_a_second_signal_ends_the_waiting(tmp_path: Path, embedded_mqtt: Any) -> None:
-    """Somebody who presses Ctrl-C twice does not want to wait for the drain."""
+def test_draining_agent_exits_at_once_on_a_second_sigint(tmp_path: Path, embedded_mqtt: Any) -> None:
     agent = Agent(tmp_path, url(embedded_mqtt), "--drain-timeout-s", "600")
     with agent:
         agent.until_accepted(50)
@@ -212,8 +214,7 @@ def test_a_second_signal_ends_the_waiting(tmp_path: Path, embedded_mqtt: Any) ->
         assert agent.wait() == 3
 
 
-def test_functions_die_with_the_agent(tmp_path: Path, embedded_mqtt: Any) -> None:
-    """kill -9 of the agent takes its functions along, also one that is busy."""
+def test_busy_function_process_ends_when_the_agent_is_killed(tmp_path: Path, embedded_mqtt: Any) -> None:
     busy = "from edge_agent import every\n@every(0.01)\ndef busy():\n    while True: pass\n"
     agent = Agent(tmp_path, url(embedded_mqtt), file=busy)
     agent.start()
@@ -230,8 +231,7 @@ def test_functions_die_with_the_agent(tmp_path: Path, embedded_mqtt: Any) -> Non
     until(gone, what="the function's process to end")
 
 
-def test_another_broker_is_tried(tmp_path: Path, embedded_mqtt: Any) -> None:
-    """Of two brokers one is down: the agent goes to the other."""
+def test_agent_fails_over_when_one_of_two_brokers_is_down(tmp_path: Path, embedded_mqtt: Any) -> None:
     urls = f"mqtt://127.0.0.1:{free_port()};weight=100,{url(embedded_mqtt)};weight=1"
     with Acknowledger(embedded_mqtt.port) as responder:
         with Agent(tmp_path, urls, "--balancing", "weighted") as agent:
@@ -240,8 +240,7 @@ def test_another_broker_is_tried(tmp_path: Path, embedded_mqtt: Any) -> None:
         assert sorted(responder.accepted) == agent.ledger()
 
 
-def test_mqtt_5(tmp_path: Path, mosquitto: Any) -> None:
-    """The newer protocol carries the same."""
+def test_agent_delivers_every_batch_over_mqtt_5(tmp_path: Path, mosquitto: Any) -> None:
     with Acknowledger(mosquitto.port) as responder:
         with Agent(tmp_path, mosquitto.url, "--mqtt-version", "5") as agent:
             agent.until_accepted(100)
@@ -250,8 +249,7 @@ def test_mqtt_5(tmp_path: Path, mosquitto: Any) -> None:
 
 
 @pytest.mark.story
-def test_a_full_spool_lets_functions_wait(tmp_path: Path, embedded_mqtt: Any) -> None:
-    """Without a bridge a spool with policy reject fills up to its bound, then functions wait; nothing is dropped."""
+def test_full_spool_with_reject_policy_blocks_functions_and_drops_nothing(tmp_path: Path, embedded_mqtt: Any) -> None:
     file = (
         "import os\nfrom array import array\nfrom edge_agent import every, readings\n@every(0.001)\ndef flood():\n"
         "    noise = array('d', os.urandom(80000))\n"
@@ -273,8 +271,7 @@ def test_a_full_spool_lets_functions_wait(tmp_path: Path, embedded_mqtt: Any) ->
         assert agent.terminate() == 0
 
 
-def test_tls(tmp_path: Path) -> None:
-    """An mqtts URL is checked against the system's authorities: with the broker's it connects, without it never."""
+def test_agent_connects_over_tls_only_if_it_trusts_the_broker_certificate(tmp_path: Path) -> None:
     requires("mosquitto")
     binary, openssl = mosquitto_binary(), shutil.which("openssl")
     if binary is None or openssl is None:
@@ -308,8 +305,7 @@ def test_tls(tmp_path: Path) -> None:
         broker.wait()
 
 
-def test_an_agent_takes_the_url_that_a_broker_at_an_ipv6_address_prints(tmp_path: Path) -> None:
-    """With brackets around the address."""
+def test_agent_connects_to_the_url_printed_by_an_ipv6_broker(tmp_path: Path) -> None:
     broker = EmbeddedMqtt(tmp_path / "broker")
     broker.host = "::1"
     with broker:
@@ -332,8 +328,9 @@ def test_an_agent_takes_the_url_that_a_broker_at_an_ipv6_address_prints(tmp_path
         (["--spool-bytes-max", "8388608", "--unacked-bytes-max", "8388608"], "twice unacked_bytes_max"),
     ],
 )
-def test_wrong_settings_are_one_line(tmp_path: Path, options: list[str], message: str) -> None:
-    """What cannot work is said in one line before anything starts, status 1."""
+def test_agent_with_an_invalid_setting_prints_one_line_and_exits_1(
+    tmp_path: Path, options: list[str], message: str
+) -> None:
     agent = Product(tmp_path / "run", "agent", edgewater("agent", "run", "--dir", tmp_path / "spool", *options))
     agent.start()
     assert agent.wait() == 1
@@ -341,8 +338,7 @@ def test_wrong_settings_are_one_line(tmp_path: Path, options: list[str], message
     assert agent.tail().count("\n") == 1
 
 
-def test_two_agents_cannot_share_a_spool(tmp_path: Path, embedded_mqtt: Any) -> None:
-    """The second one ends at once and says why."""
+def test_second_agent_on_the_same_spool_exits_with_an_error(tmp_path: Path, embedded_mqtt: Any) -> None:
     with Agent(tmp_path, url(embedded_mqtt), "--drain-timeout-s", "0") as agent:
         agent.ready()
         second = Product(tmp_path / "second", "second", agent.command)
@@ -352,8 +348,9 @@ def test_two_agents_cannot_share_a_spool(tmp_path: Path, embedded_mqtt: Any) -> 
 
 
 @pytest.mark.usefixtures("executed")
-def test_the_agent_loads_no_large_library(tmp_path: Path, embedded_mqtt: Any, record_property) -> None:
-    """With the spool open, connected, and a TLS context loaded."""
+def test_connected_agent_with_tls_loads_no_native_package_except_msgspec(
+    tmp_path: Path, embedded_mqtt: Any, record_property
+) -> None:
     urls = f"{url(embedded_mqtt)},mqtts://127.0.0.1:{free_port()}"
     with Acknowledger(embedded_mqtt.port), Agent(tmp_path, urls) as agent:
         agent.until_accepted(500)

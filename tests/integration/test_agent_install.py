@@ -1,4 +1,4 @@
-"""The agent installed into a clean root folder, run by what its unit says: rows arrive, a bad version goes back."""
+"""Install the agent into an empty root directory and run the commands of its systemd unit."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def boiler():
 
 
 def run(*words: str | Path, status: int = 0) -> str:
-    """`edgewater WORDS`; what it said."""
+    """Run `edgewater WORDS`, check its exit status, and return stdout and stderr."""
     done = subprocess.run(
         edgewater(*words), capture_output=True, text=True, check=False, timeout=4 * DEADLINE_S, stdin=subprocess.DEVNULL
     )
@@ -46,7 +46,7 @@ def run(*words: str | Path, status: int = 0) -> str:
 
 
 class Cloud:
-    """An authority, and the whole stack from broker to lake, by the commands that people use."""
+    """A CA and a full stack, started with the same commands that users run."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir()
@@ -55,7 +55,7 @@ class Cloud:
         self.processes: list[subprocess.Popen[bytes]] = []
 
     def start(self, name: str, *words: str | Path) -> None:
-        """A server, whose output is in a file."""
+        """Start a server that writes its output to NAME.log."""
         with (self.folder / f"{name}.log").open("wb") as log:
             self.processes.append(
                 subprocess.Popen(edgewater(*words), stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder)
@@ -75,11 +75,11 @@ class Cloud:
         return self
 
     def token(self) -> list[str]:
-        """The option with which a device gets its identity."""
+        """Return the `--token` option that enrolls the device."""
         command = edgewater("enroll", "pump-7", "--ca", self.folder / "ca")
 
         def made() -> str:
-            # Until the server has said where it is.
+            # The command prints nothing until the CA server has published its address.
             return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
 
         return ["--token", until(made, what="a token")]
@@ -90,7 +90,7 @@ class Cloud:
         return "pump-7" in run("lake", "query", query, "--dir", self.folder / "data" / "lake")
 
     def stop(self) -> None:
-        """Everything, the latest first."""
+        """Stop all servers in reverse start order."""
         while self.processes:
             process = self.processes.pop()
             process.send_signal(signal.SIGINT)
@@ -102,9 +102,7 @@ class Cloud:
 
 @pytest.mark.story
 @pytest.mark.timeout(600)
-def test_from_nothing_to_rows_and_back_to_nothing(tmp_path: Path) -> None:
-    """In an empty root folder: installed, its unit's commands run as its user and bring rows into a lake; a version
-    that reaches no bridge is left by itself, one that does stays; removal asks for unsent rows, and leaves nothing."""
+def test_installed_agent_delivers_rows_rolls_back_a_bad_upgrade_and_uninstalls_cleanly(tmp_path: Path) -> None:
     requires("mount-namespace")
     root = tmp_path / "root"
     root.mkdir()
@@ -117,7 +115,7 @@ def test_from_nothing_to_rows_and_back_to_nothing(tmp_path: Path) -> None:
         settings.write_text(settings.read_text().replace("_s = 10", "_s = 0.2"))
         with PlayedSystemd(layout.at(layout.unit), tmp_path, root=root) as service:
             service.prepare_root()
-            # What systemd does for RuntimeDirectory.
+            # Create the directory as systemd does for RuntimeDirectory.
             layout.at(layout.run).mkdir(parents=True)
             shutil.chown(layout.at(layout.run), *(layout.at(layout.state).stat().st_uid,) * 2)
             service.start()
@@ -166,7 +164,8 @@ def test_from_nothing_to_rows_and_back_to_nothing(tmp_path: Path) -> None:
 
             assert "still runs" in run("agent", "uninstall", "--root", root, status=1)
             cloud.stop()
-            # What the spool has now may be in the log already, and trimmed later. What it takes from now on is not.
+            # Rows that are in the spool now may already be in the log and be trimmed later. Rows accepted from now on
+            # are certain to be unsent.
             before = int(str(status()["rows_accepted"]))
             until(
                 lambda: int(str(status()["rows_accepted"])) > before + 200, 2 * DEADLINE_S, "rows that nobody has taken"
@@ -179,9 +178,7 @@ def test_from_nothing_to_rows_and_back_to_nothing(tmp_path: Path) -> None:
     assert "edgewater" not in (root / "etc" / "passwd").read_text()
 
 
-def test_a_bundle_installs_without_a_network(tmp_path: Path) -> None:
-    """One file and a bare Python are enough for a user's agent, which runs and is answered; before it runs,
-    the doctor asks the bridge itself."""
+def test_bundle_installs_a_working_user_agent_offline_with_a_bare_python(tmp_path: Path) -> None:
     bundle = tmp_path / "agent.pyz"
     machine = os.uname().machine
     run("agent", "bundle", "--platform", machine, "--python", "{}.{}".format(*sys.version_info), "--out", bundle)
@@ -192,7 +189,7 @@ def test_a_bundle_installs_without_a_network(tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run") as broker, Acknowledger(broker.port) as bridge:
         install = [PYTHON, "-I", bundle, "install", "--user", "--device", "pump-8", "--mqtt", broker.url]
         for _ in range(2):
-            # Again: it repairs.
+            # The second run repairs the existing installation.
             done = subprocess.run(install, env=bare, cwd="/", capture_output=True, text=True, check=False)
             assert done.returncode == 0, done.stdout + done.stderr
         doctor = [layout.command, "agent", "doctor", "--user"]

@@ -1,4 +1,4 @@
-"""`edgewater backup` of a stack at work, and `edgewater restore`: each row once, on any disk, from and to a bucket."""
+"""Test `edgewater backup` and `edgewater restore` with a running stack, a full disk and S3 buckets."""
 
 from __future__ import annotations
 
@@ -35,14 +35,15 @@ def busy():
 
 
 def compared(directory: Path) -> Comparison:
-    """The rows that the devices' buffers there have had, beside those of the tables."""
+    """Compare the rows in the spools' ledgers with the rows in the lake."""
     return compare(sorted((directory / "agent").glob("*/spool.sqlite")), directory / "lake")
 
 
 @pytest.mark.story
 @pytest.mark.long
-def test_a_copy_of_a_busy_stack_goes_on_where_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Rows keep coming while it is copied, twice; the original is killed; in what is restored each row is once."""
+def test_backup_of_a_running_stack_restores_each_row_exactly_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("EDGEWATER_AGENT__LEDGER", "true")
     (tmp_path / "busy.py").write_text(FUNCTION)
     directory, copies = tmp_path / "data", tmp_path / "copies"
@@ -83,8 +84,7 @@ def test_a_copy_of_a_busy_stack_goes_on_where_it_was(tmp_path: Path, monkeypatch
 
 @pytest.mark.story
 @pytest.mark.long
-def test_a_full_disk_leaves_no_half_copy(tmp_path: Path) -> None:
-    """Neither a backup nor a restore leaves anything. With enough space, the mount point can be restored into."""
+def test_backup_and_restore_leave_no_partial_copy_on_a_full_disk(tmp_path: Path) -> None:
     requires("small-disk")
     with lake.open(tmp_path / "data" / "lake", create=True) as here, here.transaction() as transaction:
         transaction.append("readings", readings(100_000, values=[random.random() for _ in range(100_000)]))
@@ -112,8 +112,9 @@ def test_a_full_disk_leaves_no_half_copy(tmp_path: Path) -> None:
 
 
 @pytest.mark.story
-def test_tables_in_a_bucket(tmp_path: Path, moto: Moto, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They come into the copy, and go into another bucket."""
+def test_backup_copies_a_lake_from_one_bucket_and_restores_it_to_another(
+    tmp_path: Path, moto: Moto, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name, value in moto.environment().items():
         monkeypatch.setenv(name, value)
     for name in ("here", "there"):

@@ -1,4 +1,4 @@
-"""Each benchmark of log, lake, mappings, devices and the whole way runs on the embedded side, finding nothing wrong."""
+"""Run the benchmarks with `--quick` and check that their own correctness checks pass."""
 
 from __future__ import annotations
 
@@ -35,10 +35,9 @@ from tests.kit.wait import DEADLINE_S
         ("end_to_end.py", [], "every row accepted landed, none twice, in each run"),
     ],
 )
-def test_a_benchmark_runs_and_finds_everything_right(
+def test_quick_benchmark_exits_0_and_reports_correct_results(
     script: str, options: list[str], said: str, tmp_path: Path
 ) -> None:
-    """`--quick`: a second's worth; exit status 0, its last word is that what it measured is right."""
     if script == "gateway.py":
         requires("mosquitto")
     done = run(

@@ -1,4 +1,4 @@
-"""The bridge process between a real broker and a real log, with a scripted device."""
+"""Test the bridge process between a real broker and a real log, with scripted devices."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def _log(services: Services) -> Iterator[LogClient]:
 
 
 def _deduplicated(services: Services) -> dict[tuple[str, int, int], list[tuple[Kind, bytes]]]:
-    """(device, epoch, seq) -> what the dedup state over the log accepted for it: kind and body."""
+    """Deduplicate the log, and return the kind and body of the accepted records by (device, epoch, seq)."""
     found: dict[tuple[str, int, int], list[tuple[Kind, bytes]]] = {}
     with _log(services) as client:
         tables = client.tables()
@@ -81,7 +81,7 @@ def _deduplicated(services: Services) -> dict[tuple[str, int, int], list[tuple[K
 
 
 def _check(services: Services, devices: list[ScriptedDevice]) -> None:
-    """Each batch accepted was deduplicated exactly once, with its own body."""
+    """Assert that deduplication accepts each batch of the devices exactly once, with the right body."""
     deduplicated = _deduplicated(services)
     for device in devices:
         for seq in range(device.first_seq, device.accepted + 1):
@@ -92,8 +92,7 @@ def _check(services: Services, devices: list[ScriptedDevice]) -> None:
 
 @pytest.mark.long
 @pytest.mark.story
-def test_batches_are_in_the_log_once_and_a_clean_end_leaves_a_checkpoint(services: Services) -> None:
-    """Three devices; SIGTERM ends with status 0; the next start reads nothing behind its checkpoints."""
+def test_bridge_appends_each_batch_once_and_writes_a_checkpoint_on_sigterm(services: Services) -> None:
     devices = [ScriptedDevice(services.mqtt_url, f"pump-{n}") for n in range(3)]
     with _bridge(services) as bridge:
         _ready(bridge)
@@ -126,12 +125,11 @@ OFTEN = ("--checkpoint-records", "50", "--checkpoint-interval-s", "0.1")
 
 
 @pytest.mark.long
-def test_a_crash_at_each_point_loses_and_doubles_nothing(services: Services) -> None:
-    """kill -9 exactly there, one after the other, with traffic; the next start goes on."""
+def test_bridge_loses_and_duplicates_nothing_when_killed_at_each_crash_point(services: Services) -> None:
     with ScriptedDevice(services.mqtt_url, "valve") as device:
         for crash in CRASHES:
             with _bridge(services, "bridge", *OFTEN, crash=crash) as bridge:
-                # Traffic goes on until the crash; the window of the device bounds it.
+                # Traffic continues until the crash. The device's send window limits it.
                 device.accept(300)
                 until(lambda bridge=bridge, device=device: _crashed(bridge, device), what=crash)
                 assert bridge.returncode == -signal.SIGKILL, crash
@@ -147,8 +145,9 @@ def _crashed(bridge: Product, device: ScriptedDevice) -> bool:
 
 
 @pytest.mark.long
-def test_two_bridges_and_everything_killed_in_between(services: Services, seed: int) -> None:
-    """Two bridges on the same shards; bridges, broker and log are killed at seeded moments with traffic in flight."""
+def test_two_bridges_deliver_each_batch_once_when_bridges_broker_and_log_are_killed(
+    services: Services, seed: int
+) -> None:
     chance = random.Random(seed)
     devices = [ScriptedDevice(services.mqtt_url, f"meter-{n}") for n in range(4)]
     bridges = [_bridge(services, f"bridge-{n}", "--checkpoint-records", "200").start() for n in range(2)]
@@ -179,8 +178,7 @@ def test_two_bridges_and_everything_killed_in_between(services: Services, seed: 
 
 
 @pytest.mark.long
-def test_what_has_no_place_and_what_is_lost_is_recorded(services: Services) -> None:
-    """A payload of another device becomes a dead letter; seqs that nobody holds become a gap record `lost`."""
+def test_bridge_records_a_misaddressed_batch_as_a_dead_letter_and_missing_seqs_as_lost(services: Services) -> None:
     device = ScriptedDevice(services.mqtt_url, "gauge")
     device.first_seq = 5
     with _bridge(services) as bridge:
@@ -209,8 +207,7 @@ def test_what_has_no_place_and_what_is_lost_is_recorded(services: Services) -> N
 
 
 @pytest.mark.long
-def test_without_log_or_broker_the_bridge_waits_and_says_so(services: Services) -> None:
-    """Log down at the start: it waits. Later down: MQTT is not read, the status names it; then it goes on."""
+def test_bridge_reports_an_unreachable_log_or_broker_and_resumes_when_it_returns(services: Services) -> None:
     services.log.kill()
     device = ScriptedDevice(services.mqtt_url, "fan")
     with _bridge(services) as bridge, device:
@@ -231,8 +228,7 @@ def test_without_log_or_broker_the_bridge_waits_and_says_so(services: Services) 
     _check(services, [device])
 
 
-def test_the_run_directory_is_optional_and_settings_are_checked(tmp_path: Path) -> None:
-    """A wrong option ends with status 1 and a line that says what to write."""
+def test_bridge_with_too_many_shards_exits_1_and_names_the_setting(tmp_path: Path) -> None:
     bridge = Product(tmp_path, "bridge", edgewater("bridge", "run", "--shards", "300")).start()
     assert bridge.wait() == 1
     assert "shards is '300'" in bridge.tail()

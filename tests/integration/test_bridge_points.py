@@ -1,4 +1,4 @@
-"""kill -9 at the seldom points of bridges and of `edgewater shards`: tables, markers by hand, checkpoints replaced."""
+"""Kill the bridge and `edgewater shards` at rarely reached crash points."""
 
 from __future__ import annotations
 
@@ -27,22 +27,21 @@ MOVED = range(41)
 
 
 def killed(chain: ShardsChain, point: str, *arguments: str) -> None:
-    """`edgewater shards ...` that dies at `point`."""
+    """Run `edgewater shards ...` and assert that it is killed at `point`."""
     command = edgewater("shards", *arguments, "--bootstrap-servers", chain.services.bootstrap_servers)
     done = run(command, env=os.environ | {"EDGEWATER_CRASH_POINT": point})
     assert done.returncode == -signal.SIGKILL, f"{point}: {done.stdout}{done.stderr}"
 
 
 def tables(chain: ShardsChain) -> int:
-    """How many shard tables count."""
+    """Return the number of valid shard tables."""
     with closing(LogClient(chain.services.bootstrap_servers)) as client:
         return len(client.all_tables())
 
 
 @pytest.mark.long
-def test_killed_at_each_seldom_point(tmp_path: Path) -> None:
-    """There is one first table; a log that was made anew is taken up; a move that was written is done, one that was not
-    is asked for again; markers go on where somebody stopped. Each row lands once."""
+def test_each_row_lands_once_after_kills_at_rare_bridge_and_shard_crash_points(tmp_path: Path) -> None:
+    """The points cover the first shard table, checkpoint replacement, shard moves and `edgewater shards finish`."""
     with embedded_services(tmp_path) as services:
         chain = ShardsChain(services, tmp_path, devices=6)
         for point in FIRST_TABLE:
@@ -59,7 +58,7 @@ def test_killed_at_each_seldom_point(tmp_path: Path) -> None:
 
 
 def _made_anew(chain: ShardsChain) -> None:
-    """Somebody deletes the topic of batches, all of which have been written: the checkpoints are of another history."""
+    """Delete the batches topic once all its rows have landed, so that the checkpoints no longer match the log."""
     chain.rest()
     chain.bridge.terminate()
     with closing(KafkaAdminClient(bootstrap_servers=chain.services.bootstrap_servers)) as admin:
@@ -83,7 +82,7 @@ def _moved(chain: ShardsChain) -> None:
 
 
 def _finished(chain: ShardsChain) -> None:
-    """While no bridge runs."""
+    """Finish a shard move with `edgewater shards finish` while no bridge is running."""
     until(lambda: (chain.bridge.status() or {}).get("moving") == 0, what="the bridge to have moved the shards")
     chain.bridge.kill()
     chain.shards("move", f"0-{limits.SHARDS - 1}", "--to", "2", "--no-wait")

@@ -1,4 +1,4 @@
-"""Brokers that take less than Edgewater would send: large batches arrive all the same, and nothing is thrown out."""
+"""Test the agent against a broker with low limits on message size and in-flight messages."""
 
 from __future__ import annotations
 
@@ -28,8 +28,7 @@ def small():
 
 
 @pytest.mark.real
-def test_large_batches_pass_a_broker_with_small_limits(tmp_path: Path) -> None:
-    """With MQTT 5 it says what it takes: how large a message, and how many at once."""
+def test_agent_splits_large_batches_to_fit_the_limits_that_an_mqtt_5_broker_announces(tmp_path: Path) -> None:
     requires("mosquitto")
     (tmp_path / "functions.py").write_text(LARGE)
     with Mosquitto(tmp_path / "mosquitto", lines="max_packet_size 131072\nmax_inflight_messages 3\n") as broker:

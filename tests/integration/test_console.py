@@ -1,4 +1,4 @@
-"""The console of a running stack: its data, its events, and its pages in a real browser."""
+"""Test the console of a running stack: its API, its event stream, and its pages in a real browser."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ PAGES = {
     "import.html": "document.querySelector('#drop') !== null",
     "ask.html": "document.querySelectorAll('#answer td').length > 3",
 }
-"""Page -> what is true on it once it shows what it is for."""
+"""For each page, a JavaScript condition that is true once its content has loaded."""
 
 
 @pytest.fixture(scope="module")
 def console(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address that `up` prints, when rows of a device have landed."""
+    """Start a stack, wait for rows to land, and yield the console's URL."""
     directory = tmp_path_factory.mktemp("console")
     (directory / "boiler.py").write_text(FUNCTION)
     (directory / "edgewater.toml").write_text(ALARM)
@@ -66,8 +66,7 @@ def _read(url: str) -> Any:
 
 
 @pytest.mark.long
-def test_what_runs_is_on_the_pages(console: str) -> None:
-    """All is well, rows get through, and the device's readings lie on a grid; the same comes as events."""
+def test_console_api_and_event_stream_report_running_services_and_readings(console: str) -> None:
     found = until(lambda: (now := _read(f"{console}/api/overview"))["lake"]["rows_per_s"] and now, what="a rate")
     assert found["needs"] == []
     assert {one["state"] for one in found["parts"]} == {"running"}
@@ -88,8 +87,7 @@ def test_what_runs_is_on_the_pages(console: str) -> None:
 
 @pytest.mark.story
 @pytest.mark.long
-def test_a_file_lands_as_by_the_command_line(console: str, tmp_path: Path) -> None:
-    """Chosen in a browser, with its question answered; afterwards the command finds nothing new in the same file."""
+def test_file_imported_in_the_browser_is_recognized_by_the_import_command(console: str, tmp_path: Path) -> None:
     requires("chromium")
     file = tmp_path / "attic.csv"
     file.write_text("time;lux\n" + "".join(f"03/04/2026 10:{minute:02};{minute},5\n" for minute in range(50)))
@@ -112,8 +110,7 @@ def test_a_file_lands_as_by_the_command_line(console: str, tmp_path: Path) -> No
 
 @pytest.mark.story
 @pytest.mark.long
-def test_an_alarm_is_confirmed_and_a_device_gets_a_name(console: str, tmp_path: Path) -> None:
-    """In a browser; a key that there is not is said at its place."""
+def test_console_acknowledges_an_alarm_and_validates_and_saves_device_attributes(console: str, tmp_path: Path) -> None:
     requires("chromium")
     with Browser(tmp_path) as browser:
         browser.open(f"{console}/alarms.html", width=1440, height=900)
@@ -131,8 +128,7 @@ def test_an_alarm_is_confirmed_and_a_device_gets_a_name(console: str, tmp_path: 
 
 
 @pytest.mark.slow
-def test_a_stack_that_does_not_run_has_a_console_of_its_own(tmp_path: Path) -> None:
-    """`edgewater console` says where it is, what it found, and ends with SIGTERM at once."""
+def test_standalone_console_reports_that_nothing_runs_and_exits_0_on_sigterm(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     command = edgewater("console", "--dir", tmp_path, "--port", "0")
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
@@ -150,8 +146,7 @@ def test_a_stack_that_does_not_run_has_a_console_of_its_own(tmp_path: Path) -> N
 
 @pytest.mark.story
 @pytest.mark.long
-def test_every_page_works_in_a_browser(console: str, tmp_path: Path) -> None:
-    """On a phone: nothing on the browser's console, nothing wider than the screen, names stay text."""
+def test_every_page_fits_a_phone_without_script_errors_or_injected_markup(console: str, tmp_path: Path) -> None:
     requires("chromium")
     with Browser(tmp_path) as browser:
         for page, shown in PAGES.items():
@@ -163,8 +158,7 @@ def test_every_page_works_in_a_browser(console: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_dragging_over_a_chart_shows_less_time(console: str, tmp_path: Path) -> None:
-    """The address has what is seen, so that it can be sent; Escape goes back."""
+def test_dragging_over_a_chart_zooms_in_and_escape_restores_the_range(console: str, tmp_path: Path) -> None:
     requires("chromium")
     with Browser(tmp_path) as browser:
         browser.open(f"{console}/charts.html?d=cellar&r=pressure&last=86400", width=1440, height=900)

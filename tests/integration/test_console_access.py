@@ -1,4 +1,4 @@
-"""Signing in to the console from another machine, as people do: over HTTPS, on a phone, by keyboard."""
+"""Test signing in to the console over HTTPS, on a phone-sized screen and by keyboard."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ WORDS = "plum kettle north"
 
 @pytest.fixture
 def port(tmp_path: Path) -> Iterator[str]:
-    """Of a console that other machines reach."""
+    """Start a console that listens on all interfaces, and yield its port."""
     set_password(tmp_path, "anna", WORDS, "look")
     command = edgewater("console", "--dir", tmp_path, "--host", "0.0.0.0", "--port", "0")
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
@@ -39,13 +39,13 @@ def port(tmp_path: Path) -> Iterator[str]:
 
 
 def press(browser: Browser, key: str, code: int, text: str = "") -> None:
-    """One key, with what it writes."""
+    """Press and release a key that types `text`."""
     for kind in ("keyDown", "keyUp"):
         browser.ask("Input.dispatchKeyEvent", type=kind, key=key, windowsVirtualKeyCode=code, text=text)
 
 
 def sign_in(browser: Browser, password: str) -> None:
-    """From the name on."""
+    """Type the user name and the password, and submit the form."""
     browser.until("document.activeElement.name === 'name'")
     browser.ask("Input.insertText", text="anna")
     press(browser, "Tab", 9)
@@ -54,8 +54,7 @@ def sign_in(browser: Browser, password: str) -> None:
 
 
 @pytest.mark.slow
-def test_its_certificate_is_from_the_stacks_authority(tmp_path: Path, port: str) -> None:
-    """Whoever trusts that one reaches the console without a warning, and has to sign in."""
+def test_https_console_has_a_certificate_from_the_stack_ca_and_requires_sign_in(tmp_path: Path, port: str) -> None:
     trusted = ssl.create_default_context(cafile=tmp_path / "console" / "authorities.pem")
     connection = http.client.HTTPSConnection("127.0.0.1", int(port), timeout=DEADLINE_S, context=trusted)
     connection.request("GET", "/api/overview")
@@ -65,9 +64,8 @@ def test_its_certificate_is_from_the_stacks_authority(tmp_path: Path, port: str)
 
 @pytest.mark.story
 @pytest.mark.long
-def test_somebody_signs_in_on_a_phone(tmp_path: Path, port: str) -> None:
-    """Back to the page that was asked for, also after a wrong password; a new password signs out at once, and a link
-    cannot lead to another site."""
+def test_sign_in_returns_to_the_requested_page_and_never_redirects_to_another_site(tmp_path: Path, port: str) -> None:
+    """Changing the password also ends the session immediately."""
     requires("chromium")
     here = f"https://127.0.0.1:{port}"
     with Browser(tmp_path) as browser:

@@ -1,4 +1,4 @@
-"""The console's pages in each state that a stack can be in, on a desk and on a phone, in a real browser."""
+"""Test the console's pages in each state of a stack, at desktop and phone sizes, in a real browser."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ TOO_WIDE = """[...document.querySelectorAll('main *')].filter((one) => !one.clos
 
 @pytest.fixture(scope="module")
 def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    """One for all states."""
+    """Start one browser for all tests of this module."""
     requires("chromium")
     with Browser(tmp_path_factory.mktemp("browser")) as found:
         yield found
 
 
 def shown(browser: Browser, url: str, selector: str, words: str, size: tuple[int, int], theme: str = "light") -> None:
-    """The page says it on its first screen; nothing is wider than that, no name is markup, and nothing went wrong."""
+    """Assert that the page shows `words` without scrolling, and has no overflow, injected markup or script errors."""
     width, height = size
     browser.open(f"{url}{'&' if '?' in url else '?'}theme={theme}", width=width, height=height)
     browser.until(f"document.querySelector({selector!r})?.textContent.includes({words!r})")
@@ -54,8 +54,7 @@ def shown(browser: Browser, url: str, selector: str, words: str, size: tuple[int
     assert browser.errors == []
 
 
-def test_the_first_minute_says_what_to_do_next(browser: Browser, tmp_path: Path) -> None:
-    """On each page."""
+def test_pages_show_the_next_step_when_no_device_has_sent_anything(browser: Browser, tmp_path: Path) -> None:
     lake.open(tmp_path / "lake", create=True).close()
     with PlayedStack(tmp_path) as stack:
         for size, theme in ((DESK, "dark"), (PHONE, "light")):
@@ -77,8 +76,9 @@ def test_overview_shows_a_warning_until_it_clears(browser: Browser, tmp_path: Pa
         assert browser.value("document.querySelector('#warned').hidden")
 
 
-def test_the_first_line_says_how_it_is(browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All well, a silent device, a full disk; and without a connection, that nobody knows."""
+def test_overview_reports_health_a_silent_device_a_full_disk_and_a_lost_connection(
+    browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with PlayedStack(tmp_path) as stack:
         stack.devices = [stack.device("cellar"), stack.device("attic")]
         stack.write()
@@ -97,8 +97,9 @@ def test_the_first_line_says_how_it_is(browser: Browser, tmp_path: Path, monkeyp
         browser.open("about:blank", width=390, height=844)  # else it goes on asking during the next test
 
 
-def test_who_may_only_look_sees_the_command(browser: Browser, tmp_path: Path) -> None:
-    """Not the button; and who is signed in stands in the menu."""
+def test_import_page_shows_a_read_only_user_the_command_instead_of_the_upload_button(
+    browser: Browser, tmp_path: Path
+) -> None:
     users.set_password(tmp_path, "anna", "three plain words", "look")
     with PlayedStack(tmp_path) as stack:
         stack.console.app.access = Access(users.Users(tmp_path))
@@ -114,7 +115,7 @@ def test_who_may_only_look_sees_the_command(browser: Browser, tmp_path: Path) ->
 
 
 def _many(directory: Path, names: list[str]) -> None:
-    """A lake with two readings of each device."""
+    """Create a lake with two readings for each device."""
     count, now_us = 2 * len(names), int(time.time() * 1e6)
     columns = {
         "ts": pa.array(np.full(count, now_us)).cast(pa.timestamp("us", tz="UTC")),
@@ -129,8 +130,9 @@ def _many(directory: Path, names: list[str]) -> None:
         here.commit({"readings": rows, "readings_1m": partials_from(rows)})
 
 
-def test_ten_thousand_devices_with_ugly_names_fit(browser: Browser, tmp_path: Path) -> None:
-    """On each page; and by keyboard alone one of them is found, opened, and its chart."""
+def test_pages_fit_and_work_by_keyboard_with_ten_thousand_devices_and_unusual_names(
+    browser: Browser, tmp_path: Path
+) -> None:
     names = UGLY + [f"machine-{number:05}" for number in range(10_000 - len(UGLY))]
     _many(tmp_path, names)
     with PlayedStack(tmp_path) as stack:
@@ -157,7 +159,7 @@ def test_ten_thousand_devices_with_ugly_names_fit(browser: Browser, tmp_path: Pa
 
 
 def press(browser: Browser, key: str) -> None:
-    """One key, as from a keyboard."""
+    """Press and release a key."""
     code = {"Enter": 13, "Tab": 9}[key]
     text = {"text": "\r"} if key == "Enter" else {}
     for kind in ("keyDown", "keyUp"):

@@ -1,4 +1,4 @@
-"""`edgewater demo` as a newcomer runs it: exit status, the proof it prints, Ctrl-C at any moment, twice in a row."""
+"""Test `edgewater demo`: its exit status, its output, repeated runs and interruption."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.kit.wait import DEADLINE_S, until
 
 
 def _processes_of(directory: Path) -> list[str]:
-    """Command lines of live processes that name the directory."""
+    """Return the command lines of running processes that mention the directory."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit() and int(entry.name) != os.getpid():
@@ -34,9 +34,8 @@ def _demo(directory: Path, seconds: str = "5") -> list[str]:
 
 
 @pytest.mark.long
-def test_the_demo_proves_itself_twice_on_one_directory(tmp_path: Path) -> None:
-    """Each run ends with 0 and the sentence that says so; the printed query works on the printed lake. Each process is
-    executed: it has to import what it needs by itself."""
+def test_demo_verifies_exactly_once_delivery_twice_in_the_same_directory(tmp_path: Path) -> None:
+    """The processes are executed instead of forked, so each must import everything that it needs."""
     for _ in range(2):
         done = subprocess.run(_demo(tmp_path / "d"), capture_output=True, text=True, timeout=DEADLINE_S, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
@@ -51,8 +50,7 @@ def test_the_demo_proves_itself_twice_on_one_directory(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_ctrl_c_at_any_moment_leaves_no_process_behind(tmp_path: Path, seed: int) -> None:
-    """Interrupted at seeded moments from the first status file on, the demo ends with 130 and nothing of it lives."""
+def test_demo_exits_130_and_leaves_no_process_when_interrupted_during_startup(tmp_path: Path, seed: int) -> None:
     generator = random.Random(seed)
     for number, status in enumerate(["mqtt", "bridge", generator.choice(["log", "worker"]), "agent-"]):
         directory = tmp_path / f"d{number}"
@@ -71,8 +69,7 @@ def test_ctrl_c_at_any_moment_leaves_no_process_behind(tmp_path: Path, seed: int
 
 
 @pytest.mark.long
-def test_a_killed_demo_takes_its_processes_with_it(tmp_path: Path) -> None:
-    """kill -9 of the demo itself: the kernel tells its children, and they end."""
+def test_demo_child_processes_end_when_the_demo_is_killed(tmp_path: Path) -> None:
     process = Forked(_demo(tmp_path / "d", "60"), environment=os.environ, directory=tmp_path, output=Path(os.devnull))
     try:
         until(lambda: list((tmp_path / "d" / "run").glob("agent-*.json")), what="the agent's status")

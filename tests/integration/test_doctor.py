@@ -1,4 +1,4 @@
-"""`edgewater doctor` on deployments that really run."""
+"""Test `edgewater doctor` against running deployments."""
 
 from __future__ import annotations
 
@@ -19,9 +19,8 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.story
 @pytest.mark.real
-def test_an_open_deployment_fails_and_a_guarded_one_does_not(tmp_path: Path) -> None:
-    """In a network of their own: what is open is named with its address, and what is guarded is ok for the same
-    questions; without rules at the broker a device's certificate reads everything, and that is seen."""
+def test_doctor_fails_an_open_deployment_and_passes_a_secured_one(tmp_path: Path) -> None:
+    """A third deployment has certificates but no broker ACL, so that a device can read every message."""
     requires("mosquitto")
     requires("own-network")
     done = subprocess.run(
@@ -37,7 +36,8 @@ def test_an_open_deployment_fails_and_a_guarded_one_does_not(tmp_path: Path) -> 
     assert {name: report["status"] for name, report in reports.items()} == {
         name: int(bool(failures)) for name, failures in failed.items()
     }
-    # One day, the Python that runs this test gets no more fixes, and the doctor rightly fails everything for that.
+    # The doctor fails every deployment once this Python version stops getting security fixes, so that finding is
+    # ignored.
     bad, guarded, (lawless,) = (
         [evidence for evidence in failed[name] if "has had no security fixes since" not in evidence]
         for name in ("open", "guarded", "lawless")

@@ -1,4 +1,4 @@
-"""Mistakes that people make: each gives one message with the value, the place and the next step, and fails."""
+"""Test that a user's mistake fails with one message that gives the value, its location and the next step."""
 
 from __future__ import annotations
 
@@ -56,8 +56,9 @@ class TestCommandLine:
             ("help agnet", ["there is no command 'agnet'; did you mean agent?"]),
         ],
     )
-    def test_a_mistyped_word(self, tmp_path: Path, line: str, words: list[str]) -> None:
-        """The nearest right one and the help that shows more; status 2; nothing was done."""
+    def test_invalid_command_line_exits_2_with_a_hint_and_creates_nothing(
+        self, tmp_path: Path, line: str, words: list[str]
+    ) -> None:
         found = mistake(tmp_path, *line.split(), debug=False)
         found.says(2, *words)
         assert found.err.count("\n") == 1
@@ -65,8 +66,7 @@ class TestCommandLine:
 
 
 class TestSettings:
-    def test_on_the_command_line(self, tmp_path: Path) -> None:
-        """A value out of bounds, of another type, and none of the choices."""
+    def test_invalid_option_value_is_reported_with_what_is_allowed(self, tmp_path: Path) -> None:
         mistake(tmp_path, "agent", "run", "--spool-bytes-max", "1kB").says(
             1, "option --spool-bytes-max is 1000; the least allowed is 8388608"
         )
@@ -85,13 +85,13 @@ class TestSettings:
             ("EDGEWATER_AGENT_DEVICE", "sets nothing; did you mean EDGEWATER_AGENT__DEVICE?"),
         ],
     )
-    def test_in_the_environment(self, tmp_path: Path, name: str, words: str) -> None:
-        """The variable, what is wrong with it, and what to write."""
+    def test_invalid_environment_variable_is_named_with_a_correction(
+        self, tmp_path: Path, name: str, words: str
+    ) -> None:
         mistake(tmp_path, "agent", "run", environment={name: "pump-7"}).says(1, name, words)
 
     @pytest.mark.parametrize("part", ["agent", "mqtt", "log", "bridge", "worker"])
-    def test_in_a_file(self, tmp_path: Path, part: str) -> None:
-        """Every part says file and line of a name that does not exist."""
+    def test_unknown_setting_in_a_file_is_reported_with_its_line(self, tmp_path: Path, part: str) -> None:
         (tmp_path / "edgewater.toml").write_text(f"# ours\n[{part}]\n\nrun_drr = 'x'\n")
         mistake(tmp_path, part, "run", "--config", "edgewater.toml").says(
             1, f"edgewater.toml:4 [{part}]: there is no setting 'run_drr'"
@@ -105,13 +105,11 @@ class TestSettings:
             ("[agent]\nspool_bytes_max = true\n", "edgewater.toml:2 [agent] spool_bytes_max is True; use a number"),
         ],
     )
-    def test_a_wrong_file(self, tmp_path: Path, content: str, words: str) -> None:
-        """A section that does not exist, bad TOML, a wrong type."""
+    def test_invalid_settings_file_is_reported_with_its_line(self, tmp_path: Path, content: str, words: str) -> None:
         (tmp_path / "edgewater.toml").write_text(content)
         mistake(tmp_path, "agent", "run", "--config", "edgewater.toml").says(1, words)
 
-    def test_no_file(self, tmp_path: Path) -> None:
-        """A path that leads nowhere, and one that leads to a directory."""
+    def test_config_path_that_is_missing_or_a_directory_is_reported(self, tmp_path: Path) -> None:
         mistake(tmp_path, "agent", "run", "--config", "edge.toml").says(1, "edge.toml does not exist; check the path")
         mistake(tmp_path, "agent", "run", "--config", ".").says(1, "is a directory; give the file in it")
 
@@ -131,8 +129,7 @@ class TestSettings:
             (["bridge", "run", "--mqtt"], "mqtt://me:12#secret@10.0.0.5"),
         ],
     )
-    def test_no_password_is_shown(self, tmp_path: Path, command: list[str], url: str) -> None:
-        """A URL that is wrong, or in the wrong place, is quoted without user and password; with --debug, too."""
+    def test_error_about_a_url_hides_its_password(self, tmp_path: Path, command: list[str], url: str) -> None:
         found = mistake(tmp_path, *command, url)
         found.says(1, "***")
         assert "secret" not in found.err
@@ -145,23 +142,19 @@ class TestLake:
         lake.open(tmp_path / "lake", create=True)
         return tmp_path
 
-    def test_wrong_sql(self, folder: Path) -> None:
-        """A mistyped word of SQL and a table that does not exist."""
+    def test_query_with_invalid_sql_names_the_wrong_word(self, folder: Path) -> None:
         mistake(folder, "lake", "query", "--dir", "lake", "SELEKT 1").says(1, "SELEKT", "syntax error")
         mistake(folder, "lake", "query", "--dir", "lake", "SELECT * FROM raedings").says(1, "raedings")
 
-    def test_a_directory_without_a_lake(self, tmp_path: Path) -> None:
-        """It is named, and nothing is made there."""
+    def test_query_without_a_lake_names_the_directory_and_creates_nothing(self, tmp_path: Path) -> None:
         mistake(tmp_path, "lake", "query", "--dir", "none", "SELECT 1").says(1, "there is no lake in none")
         assert list(tmp_path.iterdir()) == []
 
-    def test_standard_output_on_a_full_disk(self, folder: Path) -> None:
-        """What cannot be written is an error, not silence."""
+    def test_command_fails_when_stdout_is_on_a_full_disk(self, folder: Path) -> None:
         done = mistake(folder, "settings", before="exec > /dev/full", debug=False)
         done.says(1, "standard output: no space is left on its disk; free some")
 
-    def test_a_reader_that_has_seen_enough_is_no_error(self, folder: Path) -> None:
-        """`| head -1` ends a command quietly."""
+    def test_command_exits_0_silently_when_its_stdout_pipe_is_closed(self, folder: Path) -> None:
         with subprocess.Popen(
             [sys.executable, "-m", "edgewater.cli.main", "settings"],
             cwd=folder, env=environment_for(), stdout=subprocess.PIPE, stderr=subprocess.PIPE,
@@ -174,18 +167,15 @@ class TestLake:
 
 
 class TestDevice:
-    def test_a_wrong_name(self, tmp_path: Path) -> None:
-        """The name, and what may be in one."""
+    def test_invalid_device_name_is_reported_with_the_naming_rule(self, tmp_path: Path) -> None:
         mistake(tmp_path, "agent", "run", "--device", "pump 7").says(
             1, "device name 'pump 7' is not allowed; use 1 to 128"
         )
 
-    def test_a_function_file_that_does_not_exist(self, tmp_path: Path) -> None:
-        """The path, and what to check."""
+    def test_missing_function_file_is_reported_with_its_path(self, tmp_path: Path) -> None:
         mistake(tmp_path, "agent", "run", "boilr.py").says(1, "boilr.py does not exist; check the path")
 
-    def test_a_second_agent_on_one_spool(self, tmp_path: Path) -> None:
-        """The directory, and the two ways out; the first agent goes on."""
+    def test_second_agent_on_a_spool_fails_and_the_first_keeps_running(self, tmp_path: Path) -> None:
         url = f"mqtt://127.0.0.1:{free_port()}"
         command = edgewater("agent", "run", "--device", "a", "--dir", tmp_path / "s", "--mqtt", url,
                             "--run-dir", tmp_path / "run")  # fmt: skip
@@ -196,8 +186,7 @@ class TestDevice:
             )
             assert first.alive
 
-    def test_the_spool_of_another_device(self, tmp_path: Path) -> None:
-        """A directory that belongs to another device's spool is named, with the name to give."""
+    def test_agent_rejects_the_spool_of_another_device_and_names_its_owner(self, tmp_path: Path) -> None:
         url = f"mqtt://127.0.0.1:{free_port()}"
         command = edgewater("agent", "run", "--device", "a", "--dir", tmp_path / "s", "--mqtt", url,
                             "--run-dir", tmp_path / "run")  # fmt: skip
@@ -207,8 +196,7 @@ class TestDevice:
             1, "belongs to device 'a', not 'b'; give --device a, or another --dir"
         )
 
-    def test_a_full_disk(self, tmp_path: Path) -> None:
-        """When the spool cannot grow any more the agent says so, once, with the path and what to do, and goes on."""
+    def test_agent_reports_a_full_disk_and_keeps_running(self, tmp_path: Path) -> None:
         (tmp_path / "calm.py").write_text(CALM)
         command = edgewater("agent", "run", "calm.py", "--device", "a", "--dir", "s", "--mqtt",
                             f"mqtt://127.0.0.1:{free_port()}", "--run-dir", tmp_path / "run")  # fmt: skip
@@ -241,7 +229,7 @@ class Refusing:
                     connection.sendall(b"\x20\x02\x00\x05")
 
     def close(self) -> None:
-        """End it; closing alone would leave its thread waiting."""
+        """Stop the broker. Closing the socket without a shutdown would leave the thread blocked in `accept()`."""
         self._server.shutdown(socket.SHUT_RDWR)
         self._server.close()
 
@@ -256,7 +244,7 @@ def refusing() -> Iterator[Refusing]:
 
 class TestBroker:
     def said_once(self, tmp_path: Path, url: str, words: str, tried: Callable[[], bool] = lambda: True) -> None:
-        """An agent with a broker of no use says so once, over several attempts; what it measured stays in the spool."""
+        """Assert that the agent logs `words` once over several connection attempts and keeps its rows in the spool."""
         command = edgewater("agent", "run", "--device", "a", "--dir", "s", "--mqtt", url, "--run-dir", tmp_path / "run",
                             "--drain-timeout-s", "0.1")  # fmt: skip
         with Product(tmp_path / "run", "agent-a", command) as agent:
@@ -271,21 +259,19 @@ class TestBroker:
         assert "secret" not in said
         assert "Traceback" not in said
 
-    def test_unreachable(self, tmp_path: Path) -> None:
-        """Nobody listens: the address without the password, what to check, where the rows are; exit status 3."""
+    def test_agent_reports_an_unreachable_broker_once(self, tmp_path: Path) -> None:
         port = free_port()
         words = f"mqtt://127.0.0.1:{port}: Connection refused; check the broker's address, and that it runs"
         self.said_once(tmp_path, f"mqtt://me:secret@127.0.0.1:{port}", words)
 
-    def test_refusing(self, tmp_path: Path, refusing: Refusing) -> None:
-        """The broker does not take the password: who refuses, why, and what to check."""
+    def test_agent_reports_a_refused_login_once(self, tmp_path: Path, refusing: Refusing) -> None:
         words = f"mqtt://127.0.0.1:{refusing.port}: the broker refuses the connection: Not authorized; check user"
         self.said_once(tmp_path, f"mqtt://me:secret@127.0.0.1:{refusing.port}", words, lambda: refusing.attempts >= 3)
 
 
 class TestBridge:
     def said_once(self, tmp_path: Path, port: int, words: str, tried: Callable[[], bool] = lambda: True) -> None:
-        """A bridge with a broker of no use says so once, over several attempts, and goes on trying."""
+        """Assert that the bridge logs `words` once over several connection attempts and keeps running."""
         with EmbeddedLog(tmp_path / "log", tmp_path / "run") as log:
             command = edgewater("bridge", "run", "--bootstrap-servers", log.bootstrap_servers, "--run-dir",
                                 tmp_path / "run", "--mqtt", f"mqtt://me:secret@127.0.0.1:{port}")  # fmt: skip
@@ -298,37 +284,33 @@ class TestBridge:
         assert "secret" not in said
         assert "Traceback" not in said
 
-    def test_unreachable(self, tmp_path: Path) -> None:
-        """Nobody listens: the address and what to check."""
+    def test_bridge_reports_an_unreachable_broker_once(self, tmp_path: Path) -> None:
         port = free_port()
         words = f"MQTT broker 127.0.0.1:{port} cannot be reached: Connection refused; check the setting mqtt"
         self.said_once(tmp_path, port, words)
 
-    def test_refusing(self, tmp_path: Path, refusing: Refusing) -> None:
-        """The broker does not take the password."""
+    def test_bridge_reports_a_refused_login_once(self, tmp_path: Path, refusing: Refusing) -> None:
         words = f"MQTT broker 127.0.0.1:{refusing.port} refuses the connection: Not authorized; check user and password"
         self.said_once(tmp_path, refusing.port, words, lambda: refusing.attempts >= 3)
 
 
 class TestServers:
-    def test_a_port_that_is_taken(self, tmp_path: Path) -> None:
-        """Broker and log name the address and the way out."""
+    def test_broker_and_log_report_a_port_that_is_in_use(self, tmp_path: Path) -> None:
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = str(other.getsockname()[1])
             words = f"cannot listen on 127.0.0.1:{port}: Address already in use; another process listens there"
             mistake(tmp_path, "mqtt", "run", "--port", port).says(1, words)
             mistake(tmp_path, "log", "run", "--dir", "log", "--port", port).says(1, words)
 
-    def test_an_address_of_another_machine(self, tmp_path: Path) -> None:
-        """The host is wrong, not the port. (With an identity, since nothing else is for other machines.)"""
+    def test_broker_and_log_report_a_host_that_is_not_a_local_address(self, tmp_path: Path) -> None:
+        """The identity is needed because the servers refuse to listen for other machines without one."""
         Authority().identity(tmp_path / "identity", "service:log", hosts=("192.0.2.1",))
         for command in ("mqtt", "log"):
             mistake(tmp_path, command, "run", "--host", "192.0.2.1", "--port", "0", "--identity", "identity").says(
                 1, "cannot listen on 192.0.2.1:0", "this machine has no such address; give another --host"
             )
 
-    def test_a_second_log_on_one_directory(self, tmp_path: Path) -> None:
-        """The directory, who holds it, and the way out; the first one goes on."""
+    def test_second_log_on_a_directory_fails_and_the_first_keeps_running(self, tmp_path: Path) -> None:
         command = edgewater("log", "run", "--dir", tmp_path / "log", "--port", "0", "--run-dir", tmp_path / "run")
         with Product(tmp_path / "run", "log", command) as first:
             first.ready()
@@ -337,14 +319,12 @@ class TestServers:
             )
             assert first.alive
 
-    def test_a_log_on_a_full_disk(self, tmp_path: Path) -> None:
-        """It does not start, and says which file could not be written."""
+    def test_log_on_a_full_disk_fails_and_names_the_file(self, tmp_path: Path) -> None:
         mistake(tmp_path, "log", "run", "--dir", "log", "--port", "0", before="ulimit -f 0").says(
             1, "log/catalog.sqlite cannot be opened: disk I/O error; free some space or check the disk"
         )
 
-    def test_a_log_that_is_no_address(self, tmp_path: Path) -> None:
-        """The worker says what to write."""
+    def test_worker_rejects_bootstrap_servers_without_a_port(self, tmp_path: Path) -> None:
         mistake(tmp_path, "worker", "run", "--bootstrap-servers", "nowhere").says(
             1, "bootstrap_servers is 'nowhere'; write host:port"
         )
@@ -370,8 +350,9 @@ sys.meta_path.insert(0, Blocked())
         (["faust"], ["worker", "run"], "stream"),
     ],
 )
-def test_a_missing_extra(tmp_path: Path, missing: list[str], command: list[str], extra: str) -> None:
-    """Without its libraries a command says which package it needs and how it is installed."""
+def test_command_with_a_missing_library_names_the_extra_to_install(
+    tmp_path: Path, missing: list[str], command: list[str], extra: str
+) -> None:
     found = mistake(tmp_path, *command, code=BLOCKED.format(names=missing))
     found.says(1, f"which is not installed: pip install 'edgewater[{extra}]'")
 
@@ -403,8 +384,9 @@ QUIET = [
         *((where, command) for where in ("NO_COLOR", "dumb") for command in ON_A_TERMINAL),
     ],
 )
-def test_no_escape_codes(tmp_path: Path, where: str, command: list[str]) -> None:
-    """Neither into a pipe, nor on a terminal with NO_COLOR or TERM=dumb does any command print an escape code."""
+def test_commands_print_no_escape_codes_to_a_pipe_or_a_terminal_without_color(
+    tmp_path: Path, where: str, command: list[str]
+) -> None:
     lake.open(tmp_path / "lake", create=True)
     variables = {"pipe": {"TERM": "xterm"}, "NO_COLOR": {"TERM": "xterm", "NO_COLOR": "1"}, "dumb": {"TERM": "dumb"}}
     shown = seen_by(tmp_path, command, variables[where], terminal=where != "pipe")
@@ -413,7 +395,7 @@ def test_no_escape_codes(tmp_path: Path, where: str, command: list[str]) -> None
 
 
 def seen_by(folder: Path, command: list[str], variables: dict[str, str], *, terminal: bool) -> str:
-    """Everything that the command writes, to a pipe or to a terminal."""
+    """Return everything that the command writes to a pipe or a terminal."""
     environment = environment_for(variables)
     words = [sys.executable, "-m", "edgewater.cli.main", *command]
     if not terminal:
@@ -431,8 +413,7 @@ def seen_by(folder: Path, command: list[str], variables: dict[str, str], *, term
     return shown.decode("utf-8", "replace")
 
 
-def test_an_agent_on_a_terminal(tmp_path: Path) -> None:
-    """Lines of the log are short: the time of day, the level, and what happened."""
+def test_agent_on_a_terminal_logs_only_time_level_and_message(tmp_path: Path) -> None:
     master, slave = pty.openpty()
     words = [sys.executable, "-m", "edgewater.cli.main", "agent", "run", "--device", "a", "--dir", "s", "--mqtt",
              f"mqtt://127.0.0.1:{free_port()}"]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Mistakes in files of functions and jobs, in replays, stacks and queries: one message, its place, the next step."""
+"""Test the error messages for mistakes in function files, job files, replays, stacks and queries."""
 
 from __future__ import annotations
 
@@ -33,19 +33,18 @@ class TestFunctionFile:
         ],
         ids=["syntax", "raises", "nothing declared", "mistyped import", "missing module", "wrong interval"],
     )
-    def test_a_mistake_in_it(self, tmp_path: Path, text: str, words: str) -> None:
-        """File and line, and the agent ends: when no function can be loaded a person has to act."""
+    def test_agent_exits_with_the_location_of_an_error_in_its_only_function_file(
+        self, tmp_path: Path, text: str, words: str
+    ) -> None:
         (tmp_path / "boiler.py").write_text(text)
         url = f"mqtt://127.0.0.1:{free_port()}"
         mistake(tmp_path, "agent", "run", "boiler.py", "--dir", "s", "--mqtt", url).says(1, words)
 
-    def test_check_says_the_same(self, tmp_path: Path) -> None:
-        """Before anything runs."""
+    def test_functions_check_reports_the_line_of_a_syntax_error(self, tmp_path: Path) -> None:
         (tmp_path / "boiler.py").write_text("from edge_agent import every\n\n@every(1.0)\ndef boiler(:\n    return 3\n")
         mistake(tmp_path, "functions", "check", "boiler.py").says(1, "boiler.py:4")
 
-    def test_a_name_that_cannot_be(self, tmp_path: Path) -> None:
-        """`functions new` says what a name is made of, and never writes over a file."""
+    def test_functions_new_rejects_an_invalid_name_and_never_overwrites_a_file(self, tmp_path: Path) -> None:
         mistake(tmp_path, "functions", "new", "2 boilers").says(1, "2 boilers")
         (tmp_path / "boiler.py").write_text("mine")
         mistake(tmp_path, "functions", "new", "boiler").says(1, "boiler.py exists already")
@@ -65,21 +64,20 @@ class TestJobFile:
         ids=["syntax", "raises", "no job", "no step", "mistyped import"],
     )
     @pytest.mark.parametrize("subcommand", ["check", "run"])
-    def test_a_mistake_in_it(self, tmp_path: Path, subcommand: str, text: str, words: str) -> None:
-        """File and line, or what is missing in it, before any service is asked."""
+    def test_error_in_a_job_file_is_reported_before_connecting_to_the_log(
+        self, tmp_path: Path, subcommand: str, text: str, words: str
+    ) -> None:
         (tmp_path / "alarms.py").write_text(text)
         where = ["--bootstrap-servers", f"127.0.0.1:{free_port()}", "--dir", "lake"] if subcommand == "run" else []
         lake.open(tmp_path / "lake", create=True)
         mistake(tmp_path, "jobs", subcommand, "alarms.py", *where).says(1, words)
 
-    def test_a_file_that_does_not_exist(self, tmp_path: Path) -> None:
-        """The path, and what to check."""
+    def test_jobs_check_reports_a_missing_file(self, tmp_path: Path) -> None:
         mistake(tmp_path, "jobs", "check", "alrams.py").says(1, "alrams.py does not exist; check the path")
 
 
 class TestReplay:
-    def test_a_broker_that_is_not_there(self, tmp_path: Path) -> None:
-        """After the time without progress: the broker, where the rows are, and how to go on."""
+    def test_replay_times_out_on_an_unreachable_broker_and_hides_the_password(self, tmp_path: Path) -> None:
         (tmp_path / "day.csv").write_text(CSV)
         url = f"mqtt://me:secret@127.0.0.1:{free_port()}"
         found = mistake(tmp_path, "agent", "replay", "day.csv", "--device", "a", "--time", "time", "--mqtt", url,
@@ -97,13 +95,13 @@ class TestReplay:
             (["--time", "time", "--columns", "presure"], ["'presure'", "pressure"]),
         ],
     )
-    def test_wrong_options(self, tmp_path: Path, options: list[str], words: list[str]) -> None:
-        """A column that is not in the file, a speed or zone that does not exist: the value and what there is."""
+    def test_replay_names_the_value_of_an_invalid_option(
+        self, tmp_path: Path, options: list[str], words: list[str]
+    ) -> None:
         (tmp_path / "day.csv").write_text(CSV)
         mistake(tmp_path, "agent", "replay", "day.csv", "--device", "a", "--dir", "state", *options).says(1, *words)
 
-    def test_files_that_cannot_be_sent(self, tmp_path: Path) -> None:
-        """None there, an empty one, and a suffix that nobody knows."""
+    def test_replay_rejects_missing_empty_and_unsupported_files(self, tmp_path: Path) -> None:
         (tmp_path / "empty.csv").touch()
         (tmp_path / "day.xlsx").touch()
         for name, words in (("none.csv", "none.csv"), ("empty.csv", "nothing"), ("day.xlsx", "day.xlsx")):
@@ -111,8 +109,7 @@ class TestReplay:
                 1, words
             )
 
-    def test_parquet_without_its_library(self, tmp_path: Path) -> None:
-        """On a device without pyarrow a Parquet file names the extra that reads it."""
+    def test_replay_of_parquet_without_pyarrow_names_the_extra_to_install(self, tmp_path: Path) -> None:
         (tmp_path / "day.parquet").write_bytes(b"PAR1")
         code = "import sys\nsys.modules['pyarrow'] = None"
         mistake(
@@ -121,8 +118,7 @@ class TestReplay:
 
 
 class TestStack:
-    def test_a_second_one_in_a_directory(self, tmp_path: Path) -> None:
-        """Who has it, and the ways out; the first one goes on."""
+    def test_second_stack_in_a_directory_fails_and_the_first_keeps_running(self, tmp_path: Path) -> None:
         command = edgewater("up", "--dir", tmp_path / "data", "--mqtt-port", "0", "--http-port", "0")
         lock = tmp_path / "data" / "up.lock"
         with Product(tmp_path / "run", "up", command) as first:
@@ -131,17 +127,14 @@ class TestStack:
             found.says(1, f"the directory data is in use by process {first.pid}", "choose another --dir")
             assert first.alive
 
-    def test_files_that_do_not_exist(self, tmp_path: Path) -> None:
-        """Nothing is started for a path that leads nowhere, or a file with a mistake in it."""
+    def test_up_reports_a_missing_function_or_job_file(self, tmp_path: Path) -> None:
         mistake(tmp_path, "up", "--functions", "boilr.py").says(1, "boilr.py does not exist; check the path")
         mistake(tmp_path, "up", "--jobs", "alrams.py").says(1, "alrams.py does not exist; check the path")
 
-    def test_a_port_that_is_no_number(self, tmp_path: Path) -> None:
-        """The option, the value, what to use."""
+    def test_up_rejects_a_port_that_is_not_a_number(self, tmp_path: Path) -> None:
         mistake(tmp_path, "up", "--mqtt-port", "mqtt", debug=False).says(2, "--mqtt-port", "'mqtt' is not a valid port")
 
-    def test_the_status_of_nothing(self, tmp_path: Path) -> None:
-        """Where no stack ever ran, the directory is named, and how one is started."""
+    def test_status_without_a_stack_names_the_directory_and_suggests_up(self, tmp_path: Path) -> None:
         mistake(tmp_path, "status", "--dir", "none", debug=False).says(1, "none", "edgewater up")
 
 
@@ -152,20 +145,19 @@ class TestQueries:
         lake.open(tmp_path / "edgewater-data" / "lake", create=True)
         return tmp_path
 
-    def test_wrong_sql(self, folder: Path) -> None:
-        """The default directory is that of `up`; a mistyped table or word is named."""
+    def test_query_in_the_default_directory_names_the_wrong_word_of_invalid_sql(self, folder: Path) -> None:
         mistake(folder, "lake", "query", "SELECT * FROM raedings").says(1, "raedings")
         mistake(folder, "lake", "query", "SELEKT 1").says(1, "SELEKT")
 
-    def test_a_table_that_does_not_exist(self, folder: Path) -> None:
-        """Its name, and how the tables are listed."""
+    def test_schema_of_an_unknown_table_names_the_table(self, folder: Path) -> None:
         mistake(folder, "lake", "schema", "raedings").says(1, "raedings")
 
     @pytest.mark.parametrize(
         "command", [["lake", "query", "SELECT 1"], ["lake", "tables"], ["lake", "status"], ["dead-letters", "list"]]
     )
-    def test_no_lake(self, tmp_path: Path, command: list[str]) -> None:
-        """The directory that was looked in, and what to give."""
+    def test_command_without_a_lake_names_the_default_directory_and_the_dir_option(
+        self, tmp_path: Path, command: list[str]
+    ) -> None:
         mistake(tmp_path, *command).says(1, "no lake", "edgewater-data", "--dir")
         assert list(tmp_path.iterdir()) == []
 
@@ -179,8 +171,9 @@ class TestQueries:
         ("deltalake", ["lake", "tables"], "lake"),
     ],
 )
-def test_a_missing_extra(tmp_path: Path, missing: str, command: list[str], extra: str) -> None:
-    """The package that is missing and the extra that brings it."""
+def test_command_with_a_missing_library_names_the_package_and_its_extra(
+    tmp_path: Path, missing: str, command: list[str], extra: str
+) -> None:
     with lake.open(tmp_path / "edgewater-data" / "lake", create=True) as here:
         here.commit({"readings": readings(1)})
     (tmp_path / "job.py").write_text(
@@ -191,8 +184,7 @@ def test_a_missing_extra(tmp_path: Path, missing: str, command: list[str], extra
     found.says(1, missing, f"pip install 'edgewater[{extra}]'")
 
 
-def test_every_command_shows_examples() -> None:
-    """The help of each subcommand, and of each command without any, ends with examples of it."""
+def test_help_of_every_command_has_examples() -> None:
     silent = []
     for name in COMMANDS:
         parser = command_parser(name)

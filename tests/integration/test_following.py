@@ -1,4 +1,4 @@
-"""A job's process with a memory: killed again and again while rows come, and its results are those of all rows."""
+"""Test the process of a stateful job, which reads its input from the lake and does not need the log."""
 
 from __future__ import annotations
 
@@ -31,8 +31,7 @@ def changes(row, state):
 """
 
 
-def test_killed_again_and_again(tmp_path: Path) -> None:
-    """Once each, late rows included; nothing of it needs the log."""
+def test_stateful_job_writes_each_result_once_despite_repeated_kills_and_late_rows(tmp_path: Path) -> None:
     chance = random.Random(4)
     file, place = tmp_path / "changes.py", tmp_path / "lake"
     file.write_text(JOB)
@@ -81,8 +80,9 @@ def counts(row, state):
 """
 
 
-def test_a_step_that_runs_for_ever_or_eats_memory(tmp_path: Path) -> None:
-    """Its row is a dead letter, and the state is as if that had not been."""
+def test_row_that_exceeds_the_step_time_or_memory_limit_is_a_dead_letter_and_leaves_state_unchanged(
+    tmp_path: Path,
+) -> None:
     file, place = tmp_path / "runaway.py", tmp_path / "lake"
     file.write_text(RUNAWAY)
     names = enumerate(("well", "loops", "eats", "well"))

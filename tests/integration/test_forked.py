@@ -1,4 +1,4 @@
-"""Processes that are forked instead of executed are as the others, as far as tests and the product see."""
+"""Test that a process forked by the test kit behaves like one that is executed."""
 
 from __future__ import annotations
 
@@ -33,8 +33,7 @@ print(done.stdout.replace(folder, "FOLDER").replace(str(os.getpid()), "PID"), do
 """
 
 
-def test_a_program_and_what_it_starts_are_as_executed(tmp_path: Path) -> None:
-    """The same arguments, input, folder, environment, name, parent and output; the child takes nothing with it."""
+def test_forked_program_and_its_child_see_the_same_inputs_as_executed_ones(tmp_path: Path) -> None:
     command = [sys.executable, "-c", PARENT]
     executed = subprocess.run(command, capture_output=True, text=True, check=True, cwd=tmp_path)
     forked = run(command, cwd=tmp_path)
@@ -54,8 +53,7 @@ def test_a_program_and_what_it_starts_are_as_executed(tmp_path: Path) -> None:
         ("raise KeyboardInterrupt", -signal.SIGINT),
     ],
 )
-def test_it_ends_as_the_interpreter_does(code: str, status: int) -> None:
-    """The exit status, and what is said."""
+def test_forked_program_exits_with_the_same_status_and_message_as_an_executed_one(code: str, status: int) -> None:
     command = [sys.executable, "-c", code]
     executed = subprocess.run(command, capture_output=True, text=True, check=False)
     forked = run(command)
@@ -63,8 +61,7 @@ def test_it_ends_as_the_interpreter_does(code: str, status: int) -> None:
     assert forked.stderr.splitlines()[-1:] == executed.stderr.splitlines()[-1:]
 
 
-def test_one_that_takes_too_long_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With what it has started."""
+def test_forked_program_and_its_child_are_killed_on_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     with tempfile.TemporaryDirectory() as folder:
         pid_file, wait = Path(folder, "pid"), Forked.wait
 

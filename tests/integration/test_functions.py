@@ -1,4 +1,4 @@
-"""Functions of a real agent with a broker: on_topic and on_stream, over reconnects, kills and refusals."""
+"""Test `on_topic` and `on_stream` functions in a real agent, including reconnects, crashes and load errors."""
 
 from __future__ import annotations
 
@@ -46,20 +46,20 @@ def broker(request: pytest.FixtureRequest) -> Server:
 
 @pytest.fixture
 def responder(broker: Any) -> Iterator[Acknowledger]:
-    """A bridge of the least kind at the broker."""
+    """Run a minimal bridge that acknowledges batches."""
     with Acknowledger(broker.port) as found:
         yield found
 
 
 @pytest.fixture
 def client(broker: Any) -> Iterator[MqttClient]:
-    """Somebody who publishes."""
+    """Connect an MQTT client that publishes as a sensor."""
     with MqttClient("127.0.0.1", broker.port, "sensor") as found:
         yield found
 
 
 def agent(tmp_path: Path, port: int, *texts: str) -> Product:
-    """An agent with function files of these texts."""
+    """Return an agent that has one function file for each of `texts`."""
     files = []
     for number, text in enumerate(texts):
         files.append(tmp_path / f"functions_{number}.py")
@@ -83,7 +83,7 @@ def rows(responder: Acknowledger, stream: str) -> list[dict[str, Any]]:
 
 
 def states(product: Product) -> dict[str, dict[str, Any]]:
-    """The functions by name."""
+    """Return the status of each function by name."""
     return {state["name"]: state for state in (product.status() or {"functions": []})["functions"]}
 
 
@@ -100,15 +100,14 @@ def listening(product: Product, *names: str) -> None:
 
 
 @pytest.mark.story
-def test_a_message_goes_through_a_chain(
+def test_message_flows_through_a_chain_of_on_topic_and_on_stream_functions(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
-    """A message becomes a reading, the reading a row with columns of its own, and that row another: all arrive."""
     with agent(tmp_path, broker.port, CHAIN) as product:
         listening(product, "temperature", "warm", "count")
 
         def arrived() -> bool:
-            # Published again until the broker has the subscription, which comes a moment after the function runs.
+            # The agent subscribes shortly after the function starts, so publish until a message gets through.
             client.publish("sensors/kitchen/temperature", b"31.5")
             return bool(rows(responder, "counts"))
 
@@ -124,8 +123,9 @@ def test_a_message_goes_through_a_chain(
 
 
 @pytest.mark.story
-def test_topics_are_subscribed_again_after_a_reconnect(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
-    """The broker is killed and comes back: the function hears messages again."""
+def test_on_topic_function_receives_messages_again_after_a_broker_restart(
+    tmp_path: Path, broker: Any, responder: Acknowledger
+) -> None:
     with agent(tmp_path, broker.port, CHAIN) as product:
         listening(product, "temperature")
         broker.kill()
@@ -142,10 +142,9 @@ def test_topics_are_subscribed_again_after_a_reconnect(tmp_path: Path, broker: A
 
 
 @pytest.mark.story
-def test_a_message_is_given_once_to_a_function_that_crashes(
+def test_message_that_crashes_a_function_is_counted_as_missed_and_not_redelivered(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
-    """A function that a message kills comes back without that message, and hears the next; the lost one is counted."""
     text = """
 import os
 from edge_agent import on_topic
@@ -178,10 +177,9 @@ def worker(message):
         assert product.terminate() == 0
 
 
-def test_a_flood_of_messages_is_bounded(
+def test_queue_of_a_stuck_function_is_bounded_and_other_functions_keep_running(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
-    """A function that never returns: messages wait up to their bound, the rest is missed, and others go on."""
     text = """
 import time
 from edge_agent import every, on_topic
@@ -211,8 +209,9 @@ def alive():
         assert product.terminate() == 0
 
 
-def test_circles_over_files_are_refused(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
-    """Two files whose functions would feed each other: the second one is not run, and says why."""
+def test_function_that_closes_a_stream_cycle_across_files_is_stopped(
+    tmp_path: Path, broker: Any, responder: Acknowledger
+) -> None:
     one = 'from edge_agent import on_stream\n@on_stream("a", stream="b")\ndef one(rows): pass\n'
     two = 'from edge_agent import on_stream\n@on_stream("b", stream="a")\ndef two(rows): pass\n'
     with agent(tmp_path, broker.port, one, two) as product:
@@ -222,8 +221,9 @@ def test_circles_over_files_are_refused(tmp_path: Path, broker: Any, responder: 
         assert product.terminate() == 0
 
 
-def test_reports_say_what_troubles_the_device(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
-    """The first report comes on connect; a function's problem follows at once, not ten seconds later."""
+def test_device_report_includes_a_function_error_and_its_location(
+    tmp_path: Path, broker: Any, responder: Acknowledger
+) -> None:
     text = "from edge_agent import every\n@every(0.1)\ndef broken():\n    raise ValueError('no sensor')\n"
     with agent(tmp_path, broker.port, text) as product:
         until(lambda: responder.reports, what="a report")
@@ -245,10 +245,9 @@ def test_reports_say_what_troubles_the_device(tmp_path: Path, broker: Any, respo
         ("raise SystemExit('bye')\n", "SystemExit: bye"),
     ],
 )
-def test_a_file_that_cannot_be_loaded_ends_the_agent(
+def test_agent_exits_1_with_the_cause_when_its_only_file_cannot_be_loaded(
     tmp_path: Path, embedded_mqtt: Any, text: str, message: str
 ) -> None:
-    """Nothing else would ever run: the agent ends with status 1, and says file and line of the cause."""
     product = agent(tmp_path, embedded_mqtt.port, text)
     product.start()
     assert product.wait() == 1
@@ -256,8 +255,9 @@ def test_a_file_that_cannot_be_loaded_ends_the_agent(
     assert "Traceback" not in product.tail()
 
 
-def test_one_file_that_can_be_loaded_is_enough(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
-    """Beside a file that fails when it is run, the other goes on."""
+def test_agent_keeps_running_when_one_of_two_files_cannot_be_loaded(
+    tmp_path: Path, broker: Any, responder: Acknowledger
+) -> None:
     good = "from edge_agent import every\n@every(0.1)\ndef good(): return 1\n"
     with agent(tmp_path, broker.port, "raise OSError('no bus')\n", good) as product:
         until(lambda: rows(responder, "readings"), what="rows of the good file")

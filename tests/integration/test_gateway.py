@@ -1,4 +1,4 @@
-"""Calls by HTTP to real agents: through `edgewater up`, and with certificates at each hop."""
+"""Test HTTP calls through the gateway to real agents, under `edgewater up` and with mutual TLS."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def valve(message):
 
 
 def ask(port, path, body=None, headers=None, identity=None):
-    """Status, headers and body."""
+    """Send a request and return the status, headers and body of the response."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)
     if identity:
         connection = http.client.HTTPSConnection(
@@ -68,7 +68,7 @@ def ask(port, path, body=None, headers=None, identity=None):
 
 @pytest.fixture(scope="module")
 def up(tmp_path_factory):
-    """With three files; `port` is the gateway's, `do` runs a command."""
+    """Start a stack with three function files. `port` is the gateway's port, and `do` runs a command on the stack."""
     folder = tmp_path_factory.mktemp("calls")
     files = {"calculator.py": (ROOT / "examples/hello_flask.py").read_text(), "echo.py": ECHO, "valve.py": VALVE}
     for name, text in {**files, "e.toml": "gateway.port = 0"}.items():
@@ -86,8 +86,7 @@ def up(tmp_path_factory):
 
 
 @pytest.mark.story
-def test_a_flask_file_answers_as_it_is(up) -> None:
-    """By each of the three ways, with its own status, headers and bytes."""
+def test_gateway_passes_flask_responses_through_unchanged_on_every_route(up) -> None:
     assert up.do("devices", "set", "boiler-7", "site=Süd 1", "--new").returncode == 0
     assert up.do("devices", "set", "other", "site=north", "--new").returncode == 0
     for way in ("", "/d/boiler-7", "/site/S%C3%BCd%201"):
@@ -120,15 +119,13 @@ def test_a_flask_file_answers_as_it_is(up) -> None:
         ("/f/valve", {"Host": "elsewhere.example"}, 403, "only accepts requests for 127.0.0.1 and localhost"),
     ],
 )
-def test_a_clear_no(up, path, headers, status, words) -> None:
-    """With its cause, and when to come again where that can help."""
+def test_gateway_refuses_a_call_with_its_reason_and_sets_retry_after_on_503(up, path, headers, status, words) -> None:
     got, head, body = ask(up.port, path, headers=headers)
     assert (got, head["Edgewater-Outcome"], "Retry-After" in head) == (status, "refused", status == 503)
     assert words in json.loads(body)["error"]
 
 
-def test_too_late_is_not_run_and_a_death_is_unknown(up) -> None:
-    """Each is said."""
+def test_expired_call_is_not_run_and_a_crashed_call_has_an_unknown_outcome(up) -> None:
     folder = up.directory.parent
     with ThreadPoolExecutor() as pool:
         held = pool.submit(ask, up.port, "/f/valve", "hold")
@@ -141,8 +138,7 @@ def test_too_late_is_not_run_and_a_death_is_unknown(up) -> None:
     until(lambda: ask(up.port, "/f/valve", "again")[0] == 200, what="the next process")
 
 
-def test_one_trace_from_the_request_to_the_row(up) -> None:
-    """The caller's own, where it has one."""
+def test_trace_follows_the_callers_trace_id_from_the_request_to_the_row(up) -> None:
     trace = "4bf92f3577b34da6a3ce929d0e0e4736"
     _, headers, body = ask(up.port, "/f/valve", "x", {"traceparent": f"00-{trace}-00f067aa0ba902b7-01"})
     assert (headers["Edgewater-Id"], json.loads(body)[0]["value"]) == (trace, 40.5)
@@ -151,8 +147,7 @@ def test_one_trace_from_the_request_to_the_row(up) -> None:
     assert up.do("trace", "1" * 32).returncode == 1
 
 
-def test_logs_and_support_have_no_secrets(up, tmp_path) -> None:
-    """And who follows sees each line once."""
+def test_followed_logs_repeat_no_line_and_logs_and_support_bundle_hide_secrets(up, tmp_path) -> None:
     with Product(tmp_path, "logs", edgewater("logs", "boiler-7", "-f", "--dir", up.directory)) as following:
         until(lambda: "function valve" in following.tail(), what="the lines so far")
         assert ask(up.port, "/f/valve", "raise")[0] == 500
@@ -165,8 +160,7 @@ def test_logs_and_support_have_no_secrets(up, tmp_path) -> None:
     assert "hunter" not in bundle + following.tail()
 
 
-def test_the_console_shows_calls_and_their_routes(up, tmp_path) -> None:
-    """What callers wrote stays text."""
+def test_console_lists_calls_with_their_device_and_escapes_the_path(up, tmp_path) -> None:
     requires("chromium")
     ask(up.port, "/f/calculator/%3Cb%3Ebold")
     with Browser(tmp_path) as browser:
@@ -179,8 +173,7 @@ def test_the_console_shows_calls_and_their_routes(up, tmp_path) -> None:
 
 @pytest.mark.story
 @pytest.mark.real
-def test_certificates_rules_and_an_upgrade(tmp_path) -> None:
-    """Only who has a rule may call, until it is revoked; one file is upgraded and taken back while the other stays."""
+def test_gateway_applies_call_rules_and_revocations_and_agent_reloads_only_the_changed_file(tmp_path) -> None:
     requires("mosquitto")
     authority, one, other = Authority(), tmp_path / "one.py", tmp_path / "other.py"
     own = {

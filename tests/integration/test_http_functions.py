@@ -1,4 +1,4 @@
-"""A WSGI app as a function of a real agent: served unmodified, killed under load, stopped, and told what is wrong."""
+"""Test WSGI apps that run as functions of a real agent: serving, kills under load, shutdown and errors."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Agent(Product):
         super().__init__(tmp_path / "run", f"agent-{DEVICE}", command)
 
     def function(self, name: str) -> dict[str, Any]:
-        """The entry of a function in the status file, when it runs."""
+        """Wait until the function is running, and return its entry in the status file."""
 
         def running() -> dict[str, Any] | None:
             states = (self.status() or {}).get("functions", [])
@@ -86,7 +86,7 @@ class Agent(Product):
 
 
 def alive(pid: int) -> bool:
-    """Whether a process runs; a zombie does not."""
+    """Return whether the process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except (FileNotFoundError, ProcessLookupError):
@@ -94,7 +94,7 @@ def alive(pid: int) -> bool:
 
 
 def refuses(port: int) -> bool:
-    """Whether nobody listens there."""
+    """Return whether connections to the port are refused."""
     try:
         socket.create_connection(("127.0.0.1", port), 5).close()
     except ConnectionRefusedError:
@@ -110,8 +110,7 @@ def hello(tmp_path: Path) -> Iterator[Agent]:
 
 
 @pytest.mark.story
-def test_the_example_runs_unmodified(hello: Agent) -> None:
-    """It answers, its log says where, and its counters are in the status file."""
+def test_agent_serves_the_flask_example_unmodified_and_counts_requests(hello: Agent) -> None:
     port = hello.port_of("hello_flask")
     assert call(port, "GET", "/").body == b"Hello, World!"
     assert call(port, "POST", "/add", {"a": 1, "b": 2}).json == {"result": 3}
@@ -126,16 +125,13 @@ def test_the_example_runs_unmodified(hello: Agent) -> None:
     assert "Traceback" not in hello.tail()
 
 
-def test_a_large_body(hello: Agent) -> None:
-    """More than http_body_bytes_max (1 MiB) is a 413 in JSON."""
+def test_request_body_over_the_limit_gets_413(hello: Agent) -> None:
     answer = call(hello.port_of("hello_flask"), "POST", "/add", body=bytes((1 << 20) + 1))
     assert answer.status == 413
     assert "http_body_bytes_max of 1048576" in answer.json["error"]
 
 
-def test_killed_under_load(hello: Agent) -> None:
-    """kill -9 of the function's process loses the requests under way only: no connection is ever refused, and new ones
-    are answered by the next process."""
+def test_killing_the_app_under_load_cuts_only_requests_in_flight(hello: Agent) -> None:
     port = hello.port_of("hello_flask")
     stop = threading.Event()
     answered, cut, refused = [0] * 4, [0] * 4, [0] * 4
@@ -171,8 +167,7 @@ def test_killed_under_load(hello: Agent) -> None:
     assert all(each <= 3 for each in cut), cut
 
 
-def test_connections_wait_while_the_process_is_started_again(hello: Agent) -> None:
-    """A caller who comes while there is no process waits, and is answered."""
+def test_connection_waits_and_is_answered_while_the_app_restarts(hello: Agent) -> None:
     port = hello.port_of("hello_flask")
     pid = hello.function("hello_flask")["pid"]
     os.kill(pid, signal.SIGKILL)
@@ -181,8 +176,7 @@ def test_connections_wait_while_the_process_is_started_again(hello: Agent) -> No
         assert caller.request("GET", "/").body == b"Hello, World!"
 
 
-def test_the_warm_parent_is_killed(hello: Agent) -> None:
-    """kill -9 of the process that forks the functions costs the requests under way; callers who come then wait."""
+def test_app_is_served_again_after_its_fork_parent_is_killed(hello: Agent) -> None:
     port = hello.port_of("hello_flask")
     before = hello.function("hello_flask")["pid"]
     parent = int(Path(f"/proc/{before}/stat").read_text().rpartition(")")[2].split()[1])
@@ -195,8 +189,7 @@ def test_the_warm_parent_is_killed(hello: Agent) -> None:
     assert hello.alive
 
 
-def test_the_process_ends_with_the_agent(tmp_path: Path) -> None:
-    """kill -9 of the agent ends the app's process, also while it hangs in a request; the port is free again."""
+def test_hanging_app_ends_and_frees_its_port_when_the_agent_is_killed(tmp_path: Path) -> None:
     (tmp_path / "hang.py").write_text(
         "import time\ndef app(environ, start_response):\n    print('hangs')\n    time.sleep(3600)\n"
     )
@@ -212,8 +205,7 @@ def test_the_process_ends_with_the_agent(tmp_path: Path) -> None:
     until(lambda: refuses(port), what="the port to be free again")
 
 
-def test_sigterm_ends_it_although_a_caller_stays_connected(hello: Agent, record_property) -> None:
-    """The agent stops its app, and ends with status 0."""
+def test_agent_exits_0_on_sigterm_with_an_idle_http_connection_open(hello: Agent, record_property) -> None:
     port = hello.port_of("hello_flask")
     with HttpCaller(port) as idle:
         assert idle.request("GET", "/").status == 200
@@ -223,16 +215,13 @@ def test_sigterm_ends_it_although_a_caller_stays_connected(hello: Agent, record_
         assert idle.closed()
 
 
-def test_an_unguarded_run_does_not_block(tmp_path: Path) -> None:
-    """`app.run()` at the file's end, without asking for __main__, returns; the agent serves the app at its own port."""
+def test_agent_serves_an_app_that_calls_run_without_a_main_guard(tmp_path: Path) -> None:
     (tmp_path / "unguarded.py").write_text(UNGUARDED)
     with Agent(tmp_path, tmp_path / "unguarded.py") as agent:
         assert call(agent.port_of("unguarded"), "GET", "/").body == b"unguarded"
 
 
-def test_bugs(tmp_path: Path) -> None:
-    """A bug is a 500 with an id and no more; the log has the traceback with that id, the status file its place; exit
-    and crash of the app end no more than they must."""
+def test_app_error_returns_500_with_a_logged_id_and_a_crashed_app_restarts(tmp_path: Path) -> None:
     (tmp_path / "bugs.py").write_text(BUGS)
     with Agent(tmp_path, tmp_path / "bugs.py") as agent:
         port = agent.port_of("bugs")
@@ -252,8 +241,7 @@ def test_bugs(tmp_path: Path) -> None:
         assert call(port, "GET", "/pid").body != before
 
 
-def test_several_apps_and_other_functions(tmp_path: Path) -> None:
-    """Two apps have two ports in a row; a file with an app and a function with a trigger runs both."""
+def test_agent_serves_two_apps_on_consecutive_ports_alongside_a_timer_function(tmp_path: Path) -> None:
     (tmp_path / "both.py").write_text(
         "from edge_agent import every\n@every(0.1)\ndef tank():\n    return 1\n"
         "def application(environ, start_response):\n    start_response('200 OK', [])\n    return [b'both']\n"
@@ -266,8 +254,7 @@ def test_several_apps_and_other_functions(tmp_path: Path) -> None:
         until(lambda: agent.function("tank")["rows"] > 3, what="rows of the other function")
 
 
-def test_a_busy_port(tmp_path: Path) -> None:
-    """The agent ends with one sentence that names the port and what to do."""
+def test_agent_exits_1_and_names_the_http_port_that_is_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         with Agent(tmp_path, HELLO, port=port) as agent:
@@ -278,8 +265,7 @@ def test_a_busy_port(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("module", ["flask", "waitress"])
-def test_a_missing_library(tmp_path: Path, module: str) -> None:
-    """Without Flask the file's own ImportError is told with its line; without waitress, what to install."""
+def test_agent_exits_1_and_names_a_missing_http_library(tmp_path: Path, module: str) -> None:
     hidden = f"import sys; sys.modules[{module!r}] = None\n"
     text = HELLO.read_text() if module == "flask" else "app = lambda environ, start_response: []\n"
     (tmp_path / "shop.py").write_text(hidden + text)

@@ -1,4 +1,4 @@
-"""Identities with real processes: enrolled, renewed, revoked, given a new authority while rows flow."""
+"""Test enrollment, renewal, revocation and CA rotation with real processes while rows are being sent."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ from tests.kit.wait import DEADLINE_S, until
 pytestmark = pytest.mark.long
 
 LIFE_S = 20
-"""Of certificates: renewed after 13 s, and 7 s are left for a slow machine."""
+"""The certificate lifetime. Renewal starts after 13 s, which leaves 7 s for a slow machine."""
 CONNECT = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x3c\x00\x04test"
 ACCEPTED = b"\x20\x02\x00\x00"
 
 
 class Place:
-    """An authority in `directory/ca`, used by its commands."""
+    """Runs commands on a CA in `directory/ca`."""
 
     def __init__(self, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
         self.directory = directory
         self._capsys = capsys
 
     def run(self, *words: str) -> tuple[int, str, str]:
-        """`edgewater WORDS --dir ca` in this process: status, output, errors."""
+        """Run `edgewater WORDS` in this process and return its exit status, stdout and stderr."""
         self._capsys.readouterr()
         option = "--ca" if words[0] == "enroll" else "--dir"
         status = main([*words, option, str(self.directory / "ca")])
@@ -46,7 +46,7 @@ class Place:
         return status, found.out, found.err
 
     def did(self, *words: str) -> str:
-        """Its output, of a command that must succeed."""
+        """Run a command that must succeed and return its stdout."""
         status, out, err = self.run(*words)
         assert status == 0, err
         return out.strip()
@@ -54,7 +54,7 @@ class Place:
 
 @contextlib.contextmanager
 def broker(directory: Path, identity: Path) -> Iterator[int]:
-    """Mosquitto with this identity, for clients with a certificate only; `directory/reload` makes it read anew."""
+    """Run Mosquitto with required client certificates. The script `directory/reload` makes it reload its files."""
     port = free_port()
     settings = MosquittoSettings(
         port=port, user="root", allow_anonymous=False, require_certificate=True,
@@ -77,7 +77,7 @@ def broker(directory: Path, identity: Path) -> Iterator[int]:
 
 
 def let_in(identity: Path, port: int) -> bool:
-    """Whether the broker takes a client with this identity."""
+    """Return whether the broker accepts a client with this identity."""
     with socket.create_connection(("127.0.0.1", port), timeout=DEADLINE_S) as plain:
         try:
             with client_context(identity).wrap_socket(plain, server_hostname="127.0.0.1") as secure:
@@ -90,9 +90,10 @@ def let_in(identity: Path, port: int) -> bool:
 @pytest.mark.story
 @pytest.mark.real
 @pytest.mark.long
-def test_an_identity_from_its_token_to_its_end(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Rows flow over mutual TLS through a renewal and a whole change of the authority without a moment unconnected; a
-    device that is revoked meanwhile is refused; secrets are in no log."""
+def test_agent_stays_connected_through_renewal_and_ca_rotation_and_a_revoked_device_is_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """No token or private key may appear in a log."""
     requires("mosquitto")
     requires("openssl")
     place, run_dir = Place(tmp_path, capsys), tmp_path / "run"

@@ -1,4 +1,4 @@
-"""`edgewater import` beside a running stack: whatever is killed, each row of a file is in the lake once."""
+"""Test `edgewater import` against a running stack. Each row of a file must land once, even if the import is killed."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def up(tmp_path: Path) -> Iterator[Running]:
 
 
 def write(path: Path, rows: range) -> Counter[Reading]:
-    """Rows of five machines, with a decimal comma; the readings they are."""
+    """Append CSV rows for five machines, with decimal commas, and return the expected readings."""
     expected: Counter[Reading] = Counter()
     with path.open("a", encoding="cp1252") as file:
         if rows.start == 0:
@@ -56,7 +56,7 @@ def reads(product: Product, path: Path) -> bool:
 
 
 def in_lake(up: Running, count: int) -> Counter[Reading]:
-    """What readers see as soon as there are so many rows."""
+    """Wait until the lake has `count` rows, and return its readings."""
     until(lambda: up.rows() >= count, 2 * DEADLINE_S, f"{count} rows in the lake", poll_s=0.2)
     found = lake.open(up.directory / "lake").query("SELECT device, ts, name, value FROM readings").arrow()
     return Counter(zip(*(column.to_pylist() for column in found.columns), strict=True))
@@ -64,8 +64,7 @@ def in_lake(up: Running, count: int) -> Counter[Reading]:
 
 @pytest.mark.story
 @pytest.mark.long
-def test_killed_at_any_moment_the_same_command_goes_on(up: Running, tmp_path: Path) -> None:
-    """At each crash point, by kill -9 and by Ctrl-C while it reads; then grown, and once more as a whole."""
+def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up: Running, tmp_path: Path) -> None:
     path = tmp_path / "presses.csv"
     expected = write(path, range(ROWS))
     command = edgewater("import", path, "--device-column", "Maschine", "--timezone", "UTC", "--dir", up.directory)

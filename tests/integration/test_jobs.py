@@ -1,4 +1,4 @@
-"""Job files end to end: beside the default job on the same log and lake, killed, raising, and every stream landing."""
+"""Test job files end to end, next to the default job on the same log and lake."""
 
 from __future__ import annotations
 
@@ -95,8 +95,7 @@ def _until_rows(chain: Chain, table: str, count: int) -> list[dict[str, Any]]:
 
 
 @pytest.mark.story
-def test_a_job_beside_the_default_one_killed_again_and_again(chain: Chain, seed: int) -> None:
-    """The job's table equals what its step makes of the raw rows, after kill -9 at each point and at random."""
+def test_job_table_matches_the_raw_rows_after_repeated_worker_kills(chain: Chain, seed: int) -> None:
     rng = random.Random(seed)
     job = _job(chain)
     with chain.worker() as default:
@@ -131,9 +130,7 @@ def test_a_job_beside_the_default_one_killed_again_and_again(chain: Chain, seed:
         assert chain.query("SELECT count(*) AS n FROM dead_letters") == [{"n": 0}]
 
 
-def test_what_a_bridge_cannot_read_is_in_the_lake(tmp_path: Path) -> None:
-    """A payload without a header, sent over MQTT, becomes a row of `dead_letters` with its topic and reason; batches
-    between such payloads land."""
+def test_unreadable_mqtt_payloads_land_in_dead_letters_with_topic_and_reason(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         run_dir = services.directory / "run"
         bridge = edgewater(
@@ -147,7 +144,7 @@ def test_what_a_bridge_cannot_read_is_in_the_lake(tmp_path: Path) -> None:
         with Product(run_dir, "bridge", bridge), Product(run_dir, "worker", worker) as landing:
             landing.ready()
             with ScriptedDevice(services.mqtt_url, "pi") as device:
-                # What is published while the client connects may be sent twice, or out of order.
+                # A message published while the client is connecting may be duplicated or reordered.
                 until(lambda: device.welcome, what="the device's connection")
                 for number in range(50):
                     device.accept(1)
@@ -174,9 +171,7 @@ def _ended(chain: Chain, worker: Product, rng: random.Random) -> bool:
     return not worker.alive
 
 
-def test_every_stream_lands_and_what_does_not_fit_is_a_dead_letter(chain: Chain) -> None:
-    """A stream without declaration lands exactly, takes on a new column, converts whole numbers where that is exact;
-    another type, an impossible name and a raising step are dead letters with their job and reason."""
+def test_undeclared_stream_lands_and_invalid_batches_become_dead_letters(chain: Chain) -> None:
     big = (1 << 53) + 1
     job = _job(chain)
     with chain.worker() as default, chain.worker("worker-high", job) as high:
@@ -196,7 +191,7 @@ def test_every_stream_lands_and_what_does_not_fit_is_a_dead_letter(chain: Chain)
         said = {"payload": "1;x", "reason": "no number", "place": "f.csv:17"}
         text = [strings(name, [value]) for name, value in said.items()]
         _send(chain, "pi", 10, "dead_letters", [timestamps("ts", [NOW_US]), *text])
-        # What a bridge puts aside.
+        # Append a dead letter as a bridge would.
         partition = chain.table[shard_of("pi")]
         aside = encode_dead_letter(b"\xff\xfe", topic="edgewater/batch/1/x", reason="no header", time_us=1)
         chain.producer.append(LOG_BATCHES, partition, None, aside, lambda *_: None)
@@ -232,9 +227,7 @@ def test_every_stream_lands_and_what_does_not_fit_is_a_dead_letter(chain: Chain)
     assert openings == {"a", "", "b", "c", "d", "e"}
 
 
-def test_jobs_run_needs_a_directory_and_nothing_else(chain: Chain) -> None:
-    """`edgewater jobs run FILE.py --dir DIR` finds lake, log and status directory of a stack, says what it runs, and
-    ends with 0 when it is told to."""
+def test_jobs_run_finds_the_stack_from_its_directory_and_exits_0_on_sigterm(chain: Chain) -> None:
     lake.open(chain.directory / "lake", create=True).close()
     chain.send(readings_message("pi", 1, rows=30), "pi")
     command = edgewater("jobs", "run", _job(chain), "--dir", chain.directory, "--commit-interval-s", "0.1")

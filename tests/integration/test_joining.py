@@ -1,4 +1,4 @@
-"""Other machines come to `edgewater up --host`: what a person pastes there, and what they read when it is refused."""
+"""Test how a second machine joins `edgewater up --host`, and the errors that it shows when it is refused."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.kit.wait import DEADLINE_S, until
 pytestmark = pytest.mark.long
 
 PAGE = {block.title: block.text for block in blocks_of((ROOT / "docs" / "devices.md").read_text("utf-8"))}
-"""The files that a reader writes."""
+"""The example files of docs/devices.md, by file name."""
 
 
 @pytest.fixture
@@ -34,9 +34,9 @@ def machines() -> Iterator[tuple[Machine, Machine]]:
 
 
 @pytest.mark.story
-def test_a_second_machine_joins_with_one_line(machines: tuple[Machine, Machine], tmp_path: Path) -> None:
-    """The line that `up` prints, pasted on the other machine, sends rows from there under its host's name; again it
-    goes on; with another machine's name, or half a token, it says what to do. A sensor there has a password."""
+def test_second_machine_joins_with_the_printed_command_and_bad_credentials_are_explained(
+    machines: tuple[Machine, Machine], tmp_path: Path
+) -> None:
     server, device = machines
     for name in ("boiler.py", "edgewater.toml", "esp32.py"):
         (tmp_path / name).write_text(PAGE[name])
@@ -95,8 +95,9 @@ def test_a_second_machine_joins_with_one_line(machines: tuple[Machine, Machine],
         up.product.kill()
 
 
-def test_the_first_machine_gets_another_address(machines: tuple[Machine, Machine], tmp_path: Path) -> None:
-    """`up` says the new line, with which an enrolled machine goes on; its certificate names the new address."""
+def test_enrolled_machine_reconnects_with_the_new_join_command_after_the_server_address_changes(
+    machines: tuple[Machine, Machine], tmp_path: Path
+) -> None:
     server, device = machines
     up = Running(tmp_path / "data", "--host", "0.0.0.0", "--mqtt-port", "0")
     up.product.command = [*server.inside, *up.product.command]

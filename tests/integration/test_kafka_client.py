@@ -1,4 +1,4 @@
-"""The log's client against the embedded log and Apache Kafka."""
+"""Test the Kafka client against the embedded log and Apache Kafka."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ PARTITIONS = 2
 
 @pytest.fixture(scope="module", params=["embedded", "real"])
 def bootstrap(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """bootstrap_servers of a log with our topics, shared by this module: each test uses records of its own."""
+    """Yield the address of a log that has Edgewater's topics. The tests share it, so each uses its own records."""
     if request.param == "real":
         kafka: Kafka = request.getfixturevalue("kafka_session")
         ensure_topics(kafka.bootstrap_servers, PARTITIONS)
@@ -53,21 +53,18 @@ def bootstrap(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
 
 @pytest.fixture
 def client(bootstrap: str) -> Iterator[LogClient]:
-    """A client."""
     with closing(LogClient(bootstrap)) as found:
         yield found
 
 
 @pytest.fixture
 def producer(bootstrap: str) -> Iterator[LogProducer]:
-    """A producer."""
     with closing(LogProducer(bootstrap)) as found:
         yield found
 
 
 @pytest.mark.story
-def test_topics_are_made_once_and_checked(bootstrap: str, client: LogClient) -> None:
-    """Again: nothing changes. The number of partitions is that of the topic, whatever the settings say."""
+def test_ensure_topics_keeps_existing_topics_and_their_partition_count(bootstrap: str, client: LogClient) -> None:
     before = client.topic_id(LOG_BATCHES)
     client.ensure_topics(PARTITIONS)
     assert client.topic_id(LOG_BATCHES) == before
@@ -77,8 +74,7 @@ def test_topics_are_made_once_and_checked(bootstrap: str, client: LogClient) -> 
     assert client.partition_count(LOG_BATCHES) == PARTITIONS
 
 
-def test_partitions_are_added_and_an_interrupted_adding_is_finished(client: LogClient) -> None:
-    """Both topics get them; checkpoints that were left behind, or batches, are given theirs by whoever comes next."""
+def test_partitions_are_added_to_both_topics_even_after_an_interrupted_attempt(client: LogClient) -> None:
     client.add_partitions(PARTITIONS)
     assert client.partition_count(LOG_BATCHES) == PARTITIONS
     client._admin.create_partitions({LOG_BATCHES: 3})
@@ -88,8 +84,7 @@ def test_partitions_are_added_and_an_interrupted_adding_is_finished(client: LogC
     assert [client.partition_count(topic) for topic in (LOG_BATCHES, LOG_CHECKPOINTS)] == [4, 4]
 
 
-def test_table_one_is_agreed_on(client: LogClient, producer: LogProducer) -> None:
-    """Whoever comes second reads what the first wrote."""
+def test_ensure_tables_writes_the_first_shard_table_only_once(client: LogClient, producer: LogProducer) -> None:
     first = client.ensure_tables(PARTITIONS, producer)
     assert client.ensure_tables(PARTITIONS, producer) == first
     assert first[0] == first_table(PARTITIONS)
@@ -97,8 +92,9 @@ def test_table_one_is_agreed_on(client: LogClient, producer: LogProducer) -> Non
 
 
 @pytest.mark.story
-def test_appends_are_answered_in_order_and_can_be_read(client: LogClient, producer: LogProducer) -> None:
-    """Offsets are contiguous, times are the log's, values and keys are the same bytes."""
+def test_producer_acknowledges_appends_in_order_and_client_reads_them_back(
+    client: LogClient, producer: LogProducer
+) -> None:
     _, start = client.offsets(LOG_BATCHES, 0)
     answers: list[tuple[int, int, Exception | None]] = []
     all_there = threading.Event()
@@ -121,8 +117,9 @@ def test_appends_are_answered_in_order_and_can_be_read(client: LogClient, produc
     assert [record.offset for record in client.read(LOG_BATCHES, 0, start + 7, start + 9)] == [start + 7, start + 8]
 
 
-def test_packed_records_are_answered_when_their_batch_is_split(bootstrap: str, client: LogClient) -> None:
-    """The topic takes less than a batch holds. One record is too large by itself, and fails alone."""
+def test_producer_splits_an_oversized_batch_and_fails_only_the_oversized_record(
+    bootstrap: str, client: LogClient
+) -> None:
     client._admin.create_topics({"narrow": {"num_partitions": 1, "configs": {"max.message.bytes": "3000"}}})
     until(lambda: client.partition_count("narrow"), what="the topic")
     values, answers = [b"%03d" % n * 100 for n in range(40)] + [bytes(4000)], {}
@@ -136,8 +133,7 @@ def test_packed_records_are_answered_when_their_batch_is_split(bootstrap: str, c
     assert answers == {record.value: (record.offset, answers[record.value][1], None) for record in records}
 
 
-def test_packed_records_fail_with_their_batch(embedded_log: EmbeddedLog) -> None:
-    """Each is told once; only the first went kafka-python's long way."""
+def test_producer_fails_each_packed_record_once_when_the_log_is_down(embedded_log: EmbeddedLog) -> None:
     ensure_topics(embedded_log.bootstrap_servers, 1)
     answers = []
     with closing(LogProducer(embedded_log.bootstrap_servers, linger_s=0.2)) as producer:
@@ -151,8 +147,9 @@ def test_packed_records_fail_with_their_batch(embedded_log: EmbeddedLog) -> None
     assert send.call_count < 5
 
 
-def test_what_is_deleted_or_not_there_is_said(client: LogClient, producer: LogProducer) -> None:
-    """Reading deleted records, or beyond the end, is a LogChangedError."""
+def test_reading_deleted_records_or_past_the_end_raises_log_changed_error(
+    client: LogClient, producer: LogProducer
+) -> None:
     offset, *_ = [producer.append_now(LOG_BATCHES, 1, None, b"x" * 100) for _ in range(10)]
     client.delete_records(LOG_BATCHES, 1, offset + 5)
     assert client.offsets(LOG_BATCHES, 1) == (offset + 5, offset + 10)
@@ -163,8 +160,7 @@ def test_what_is_deleted_or_not_there_is_said(client: LogClient, producer: LogPr
         list(hasty.read(LOG_BATCHES, 1, offset + 5, offset + 12))
 
 
-def test_a_log_that_is_not_there_is_a_retry() -> None:
-    """Nobody listens: RetryError within seconds, from both."""
+def test_client_and_producer_raise_retry_error_when_the_log_is_unreachable() -> None:
     nowhere = f"127.0.0.1:{free_port()}"
     with pytest.raises(RetryError):
         LogClient(nowhere)
@@ -172,9 +168,8 @@ def test_a_log_that_is_not_there_is_a_retry() -> None:
         LogProducer(nowhere)
 
 
-def test_a_log_that_was_started_again_is_another_connection(tmp_path: Path) -> None:
-    """Of a producer and of a client, also where they had nothing under way: an append's answer finds another number, so
-    that nobody takes it for one of the log as it was. Without a restart the number stays."""
+def test_connection_count_of_producer_and_client_rises_only_when_the_log_restarts(tmp_path: Path) -> None:
+    """Callers compare the count to tell a response of the restarted log from one sent before the restart."""
     answers: list[tuple[int, int]] = []
     answered = threading.Event()
     with EmbeddedLog(tmp_path / "log", tmp_path / "run") as log:
@@ -200,7 +195,7 @@ def test_a_log_that_was_started_again_is_another_connection(tmp_path: Path) -> N
                 return client.connections
 
             def asked_again() -> int:
-                # For as long as kafka-python pauses between two attempts to connect, it is a RetryError.
+                # The client raises RetryError during kafka-python's reconnect backoff.
                 with contextlib.suppress(RetryError):
                     return asked()
                 return 0
@@ -221,8 +216,9 @@ def test_a_log_that_was_started_again_is_another_connection(tmp_path: Path) -> N
 
 
 @pytest.mark.long
-def test_a_member_whose_log_stands_still_waits_quietly(embedded_log: EmbeddedLog, record_property) -> None:
-    """It does not keep what kafka-python leaves behind at each try; then it goes on."""
+def test_group_member_leaks_no_errors_while_the_log_is_paused_and_then_rejoins(
+    embedded_log: EmbeddedLog, record_property
+) -> None:
     ensure_topics(embedded_log.bootstrap_servers, 1)
     settings = MemberSettings(
         bootstrap_servers=embedded_log.bootstrap_servers, client_id="still", group="still", topic=LOG_SHARDS,
@@ -248,8 +244,8 @@ def test_a_member_whose_log_stands_still_waits_quietly(embedded_log: EmbeddedLog
         member.close()
 
 
-def test_a_join_that_takes_longer_than_a_poll_is_finished(embedded_log: EmbeddedLog, monkeypatch) -> None:
-    """Both when another member comes, and when the leader learns late of the topic's partitions."""
+def test_group_member_completes_a_join_that_takes_longer_than_a_poll(embedded_log: EmbeddedLog, monkeypatch) -> None:
+    """A rejoin is caused first by the leader learning the topic's partitions late, and then by a second member."""
     ensure_topics(embedded_log.bootstrap_servers, 1)
     consumers = []
 

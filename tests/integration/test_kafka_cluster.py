@@ -1,7 +1,7 @@
-"""Three nodes of Kafka under load by devices, bridge and worker: nodes are killed, and each row lands once, in order.
+"""Kill nodes of a three-node Kafka cluster under load, and check that each row lands once and in order.
 
-`EDGEWATER_KILLS=5` repeats each kill; the times from the kill (where nothing is left: from the return of the nodes)
-until every device has progress again, and until the worker is past that, are printed (`-s`).
+`EDGEWATER_KILLS=5` repeats each kill five times. With `-s`, the tests print how long the devices and the worker take to
+recover. The time counts from the kill, or from the restart of the nodes if the cluster was unavailable.
 """
 
 from __future__ import annotations
@@ -47,21 +47,20 @@ def chain(nodes: KafkaNodes, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 
 
 def described(admin: Any, kind: ConfigResourceType, name: str) -> dict[str, str]:
-    """Settings as the running cluster has them."""
+    """Return the settings of a resource as the running cluster reports them."""
     found = admin.describe_configs([ConfigResource(kind, name)], config_filter="all")[kind.name.lower()][name]
     return {key: str(config["value"]) for key, config in found.items()}
 
 
 def check_replicated(admin: Any, topic: str, replicas: int = 3) -> None:
-    """What a loss of one node needs."""
+    """Assert that the topic is configured to survive the loss of one node."""
     found = described(admin, ConfigResourceType.TOPIC, topic)
     assert (found["min.insync.replicas"], found["unclean.leader.election.enable"]) == ("2", "false"), topic
     parts = admin.describe_topics([topic])[0]["partitions"]
     assert {len(part["replica_nodes"]) for part in parts} == {replicas}, topic
 
 
-def test_a_topic_with_one_replica_is_refused(nodes: KafkaNodes) -> None:
-    """On three nodes; the error names topic, replicas, what is needed and the next step."""
+def test_ensure_topics_rejects_a_topic_with_one_replica_on_three_brokers(nodes: KafkaNodes) -> None:
     with closing(nodes.admin()) as admin:
         admin.create_topics({LOG_TABLES: {"num_partitions": 1, "replication_factor": 1}}, wait_for_metadata=True)
         with pytest.raises(StopError, match=f"{LOG_TABLES} has 1 replica and the log has 3 brokers; 3 are needed"):
@@ -70,8 +69,7 @@ def test_a_topic_with_one_replica_is_refused(nodes: KafkaNodes) -> None:
         until(lambda: not set(TOPICS) & set(admin.list_topics()), what="the topics to be gone")
 
 
-def test_new_topics_are_replicated_whatever_the_default_is(nodes: KafkaNodes) -> None:
-    """The nodes would make topics with one replica: ours have three."""
+def test_ensure_topics_creates_three_replicas_when_the_broker_default_is_one(nodes: KafkaNodes) -> None:
     with closing(nodes.admin()) as admin, closing(LogClient(nodes.bootstrap_servers)) as client:
         assert described(admin, ConfigResourceType.BROKER, "1")["default.replication.factor"] == "1"
         client.ensure_topics(PARTITIONS)
@@ -79,8 +77,7 @@ def test_new_topics_are_replicated_whatever_the_default_is(nodes: KafkaNodes) ->
             check_replicated(admin, topic)
 
 
-def test_the_running_cluster_replicates(nodes: KafkaNodes, chain: ShardsChain) -> None:
-    """Asked at the running nodes, not read from a file: also for Kafka's own topics."""
+def test_running_cluster_replicates_all_topics_and_has_three_voters(nodes: KafkaNodes, chain: ShardsChain) -> None:
     with closing(nodes.admin()) as admin:
         for topic in (*TOPICS, "__consumer_offsets"):
             check_replicated(admin, topic)
@@ -92,7 +89,7 @@ def test_the_running_cluster_replicates(nodes: KafkaNodes, chain: ShardsChain) -
 
 
 def ends_of(chain: ShardsChain) -> list[int] | None:
-    """The end of each partition; None while a client is still told of nodes that are dead."""
+    """Return the end offset of each partition, or None while the metadata still lists dead nodes."""
     try:
         return chain.ends()
     except RetryError:
@@ -118,7 +115,9 @@ def recovered(chain: ShardsChain, began_s: float) -> Times:
 
 
 def whole_again(nodes: KafkaNodes, chain: ShardsChain) -> int:
-    """Every node back and in sync; then the lake is compared row by row with what the devices accepted."""
+    """Restart all nodes, wait until they are in sync, compare the lake with the accepted rows, and return the row
+    count.
+    """
     for node in nodes.cluster.nodes:
         if node.number not in nodes.cluster.pids:
             nodes.cluster.start_node(node.number)
@@ -130,7 +129,7 @@ def whole_again(nodes: KafkaNodes, chain: ShardsChain) -> int:
 
 
 def report(what: str, times: list[Times], rows: int) -> None:
-    """One line of figures."""
+    """Print the recovery times on one line."""
     progress, landed = zip(*times, strict=True)
     print(
         f"figure: {what}: every device has progress after {statistics.median(progress):.1f} s (median of {len(times)}: "
@@ -139,8 +138,7 @@ def report(what: str, times: list[Times], rows: int) -> None:
     )
 
 
-def test_the_quorum_leader_is_killed(nodes: KafkaNodes, chain: ShardsChain) -> None:
-    """It leads the controllers, and a third of the partitions with them."""
+def test_each_row_lands_once_when_the_quorum_leader_is_killed(nodes: KafkaNodes, chain: ShardsChain) -> None:
     times, rows = [], 0
     for _ in range(KILLS):
         times.append(recovered(chain, nodes.kill(leader := nodes.quorum_leader())))
@@ -149,8 +147,7 @@ def test_the_quorum_leader_is_killed(nodes: KafkaNodes, chain: ShardsChain) -> N
     report("the quorum's leader killed", times, rows)
 
 
-def test_a_partition_leader_is_killed(nodes: KafkaNodes, chain: ShardsChain) -> None:
-    """It leads a partition of batches, and not the quorum if another does."""
+def test_each_row_lands_once_when_a_partition_leader_is_killed(nodes: KafkaNodes, chain: ShardsChain) -> None:
     times, rows = [], 0
     for _ in range(KILLS):
         leaders = [int(part["leader_id"]) for part in nodes.partitions()]
@@ -162,8 +159,7 @@ def test_a_partition_leader_is_killed(nodes: KafkaNodes, chain: ShardsChain) -> 
     report("a partition's leader killed", times, rows)
 
 
-def test_two_nodes_are_killed_and_one_returns(nodes: KafkaNodes, chain: ShardsChain) -> None:
-    """With one of three nothing is acknowledged, and the bridge's status says so; with two again it goes on."""
+def test_bridge_acknowledges_nothing_with_one_node_and_resumes_with_two(nodes: KafkaNodes, chain: ShardsChain) -> None:
     times, rows = [], 0
     for _ in range(KILLS):
         leader = nodes.quorum_leader()
@@ -187,8 +183,7 @@ def stopped(chain: ShardsChain) -> str:
     return "" if status["ready"] else f"{status['log']}: {status['log_error']}"
 
 
-def test_all_nodes_are_killed_and_return(nodes: KafkaNodes, chain: ShardsChain) -> None:
-    """At once, so that no node has anything but its disk; nothing acknowledged is lost."""
+def test_no_acknowledged_row_is_lost_when_all_nodes_are_killed_at_once(nodes: KafkaNodes, chain: ShardsChain) -> None:
     times, rows = [], 0
     for _ in range(KILLS):
         trimmed = {device.name: device.trimmed for device in chain.devices}

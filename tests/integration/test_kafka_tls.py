@@ -1,4 +1,4 @@
-"""Apache Kafka and Mosquitto with mutual TLS: rows land, and each service can do what it needs and no more."""
+"""Test Apache Kafka and Mosquitto with mutual TLS and the permissions of each service."""
 
 from __future__ import annotations
 
@@ -22,14 +22,13 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 
 
 def refused(what: str, act: Callable[[], object]) -> None:
-    """The log does not let them."""
+    """Assert that Kafka rejects the action as not authorized."""
     with pytest.raises(StopError, match="not authorized"):
         print(what, act())
 
 
 @pytest.mark.story
-def test_services_do_what_they_need_and_no_more(tmp_path: Path) -> None:
-    """Device to lake over mutual TLS all the way; then a worker that appends, a bridge that deletes, and a device."""
+def test_rows_land_over_mutual_tls_and_kafka_denies_operations_outside_each_role(tmp_path: Path) -> None:
     requires("kafka")
     requires("mosquitto")
     own = identities(Authority(), tmp_path / "identities")

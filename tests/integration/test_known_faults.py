@@ -1,6 +1,6 @@
-"""Faults that are known and not fixed yet: what would be right, marked with the cause of what happens instead.
+"""Regression tests for bugs that were once known and unfixed.
 
-A fault that is fixed makes its test fail (`strict`): take the mark away, and the test stays.
+Add a test for an unfixed bug here with a strict `xfail` mark, and remove the mark when the bug is fixed.
 """
 
 from __future__ import annotations
@@ -61,8 +61,7 @@ def in_nanoseconds():
 """
 
 
-def test_the_hour_that_comes_twice_is_the_one_in_which_the_message_came(tmp_path: Path) -> None:
-    """Through the night when clocks go back, a meter that writes local times without a zone keeps its order."""
+def test_decoder_resolves_the_repeated_dst_hour_by_the_time_of_receipt(tmp_path: Path) -> None:
     (tmp_path / "map.toml").write_text(METER)
     decoder = Decoder(load_mappings(tmp_path / "map.toml")[0], 65_536)
     start = datetime(2026, 10, 24, 23, 30, tzinfo=UTC)
@@ -77,8 +76,10 @@ def test_the_hour_that_comes_twice_is_the_one_in_which_the_message_came(tmp_path
 
 
 @pytest.mark.parametrize(("section", "settings"), [("log", LogSettings), ("mqtt", MqttSettings)])
-def test_a_service_of_kubernetes_may_have_our_name(section: str, settings: type) -> None:
-    """For a Service `edgewater-log` each container of its namespace gets variables that look like misspelled ones."""
+def test_settings_ignore_the_variables_of_a_kubernetes_service_named_like_a_section(
+    section: str, settings: type
+) -> None:
+    """Kubernetes sets these variables in every container of the namespace, and they look like misspelled settings."""
     name = f"EDGEWATER_{section.upper()}"
     given = {
         f"{name}_PORT": "tcp://10.96.0.7:9092", f"{name}_SERVICE_HOST": "10.96.0.7",
@@ -91,8 +92,8 @@ def test_a_service_of_kubernetes_may_have_our_name(section: str, settings: type)
 @pytest.mark.parametrize(
     ("version", "wide"), [("3.1.1", "hall/#"), ("5", "hall/#"), ("5", "hall/7/+")], ids=["3", "5", "5-neither-holds"]
 )
-def test_a_function_sees_a_message_once_where_filters_overlap(tmp_path: Path, version: str, wide: str) -> None:
-    """A broker may send a message once for each subscription that it matches; each function sees it once still."""
+def test_function_receives_a_message_once_when_topic_filters_overlap(tmp_path: Path, version: str, wide: str) -> None:
+    """A broker may send a message once for each subscription that matches it."""
     requires("mosquitto")
     (tmp_path / "meters.py").write_text(FILTERS.replace("hall/#", wide))
     with Mosquitto(tmp_path / "mosquitto", lines="allow_duplicate_messages true\n") as broker:
@@ -108,7 +109,7 @@ def test_a_function_sees_a_message_once_where_filters_overlap(tmp_path: Path, ve
             def rows() -> dict[str, int]:
                 return {one["name"]: one["rows"] for one in (agent.status() or {}).get("functions", ())}
 
-            # Retained: whenever the agent's subscriptions come, they find it.
+            # The message is retained, so it arrives however late the agent subscribes.
             client.publish("hall/7/energy", b"1", retain=True)
             until(
                 lambda: all(rows().get(name) for name in ("everything", "energy")), what=f"rows of both, not {rows()}"
@@ -122,15 +123,16 @@ def test_a_function_sees_a_message_once_where_filters_overlap(tmp_path: Path, ve
             assert {name: count - before[name] for name, count in rows().items()} == {"everything": 4, "energy": 3}
 
 
-def test_a_time_in_another_unit_is_said(embedded_mqtt: EmbeddedMqtt, tmp_path: Path) -> None:
-    """Times in seconds, milliseconds or nanoseconds are taken for what they are, with a word about it in the log."""
+def test_agent_warns_about_timestamps_in_seconds_milliseconds_or_nanoseconds(
+    embedded_mqtt: EmbeddedMqtt, tmp_path: Path
+) -> None:
     (tmp_path / "times.py").write_text(TIMES)
     command = edgewater(
         "agent", "run", tmp_path / "times.py", "--device", "d", "--mqtt", embedded_mqtt.url,
         "--dir", tmp_path / "spool", "--run-dir", tmp_path / "run",
     )  # fmt: skip
     with Product(tmp_path / "run", "agent-d", command) as agent:
-        # Each function is called at its start, and says what it has to say then.
+        # Each function is called once at startup, which triggers its warning.
         until(lambda: agent.tail().count("runs\n") == 3, what="three functions")
         until(lambda: re.search("WARNING.*in_nanoseconds", agent.tail()), what="the last warning")
         assert agent.terminate() == 0
