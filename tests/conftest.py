@@ -1,7 +1,4 @@
-"""Fixtures for every test: servers, seeds, and the rule that where all is required nothing is skipped.
-
-**Delivery**: see `tests.kit`. **Bounds**: each test has a timeout (pyproject.toml).
-"""
+"""Fixtures and hooks for all tests: servers, seeds, and failing skipped tests when `EDGEWATER_REQUIRE=all`."""
 
 from __future__ import annotations
 

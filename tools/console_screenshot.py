@@ -1,8 +1,8 @@
-"""The picture of the console in README.md, made anew: a stack that runs, a day of a boiler's readings, a browser.
+"""Regenerate the console screenshot in README.md from a running stack with a day of boiler readings.
 
     python -m tools.console_screenshot docs/console.png
 
-**Bounds**: about a minute; it leaves nothing but the picture.
+It takes about a minute and leaves only the image behind.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Counts how the letters of languages follow each other, for edgewater/file_formats/code_page_detection.py.
+"""Count letter sequences per language, for edgewater/file_formats/code_page_detection.py.
 
     python -m tools.letter_frequencies FOLDER
 
-FOLDER has a list of words for each language, de.txt for German, one a line and the most frequent first. Those of today
-are wordfreq's 25,000 most frequent words, with ß, ς and traditional characters as they are written; Estonian and Thai
-are from Debian's dictionaries.
+FOLDER holds one word list per language, such as de.txt for German, with one word per line and the most frequent first.
+The current data comes from wordfreq's 25,000 most frequent words, with ß, ς and traditional characters preserved.
+Estonian and Thai come from Debian's dictionaries.
 """
 
 from __future__ import annotations

@@ -1,16 +1,13 @@
-"""The device's promise, measured: the wheel without extras, in an environment of its own.
+"""Check the installed size and memory use of a device installation, which is the wheel without extras.
 
     python -m tools.light_install         (or: make light-install)
 
-1. Builds the wheel; installs it with its two locked dependencies into a clean environment.
-2. `edgewater --help` and `edgewater agent --help` run there.
-3. A fresh interpreter imports the agent; no cloud library is there, and none is asked for.
-4. `edgewater agent run` with the built-in `host` function sends rows and trims its spool, while its memory is read; the
-   embedded broker and an answering bridge run in the developer's environment.
+The tool builds the wheel and installs it with its two locked dependencies into a temporary environment. There it runs
+`edgewater --help` and `edgewater agent --help`, and checks that importing the agent needs no server library. It then
+measures the memory of `edgewater agent run` while the built-in `host` function sends rows. The broker and a fake bridge
+run in the development environment.
 
-Prints what is installed in MB and the agent's PSS, and ends with status 1 when one is above its limit.
-
-**Delivery**: works in a temporary folder and leaves nothing behind. **Bounds**: each step has a deadline.
+It prints the installed size in MB and the agent's PSS, and exits with status 1 if either exceeds its limit.
 """
 
 from __future__ import annotations

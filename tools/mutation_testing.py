@@ -1,10 +1,10 @@
-"""Small wrong changes, put into the source one at a time, to see whether the tests notice.
+"""Introduce small bugs into the source, one at a time, and check whether the tests detect them.
 
     python -m tools.mutation_testing --seed 7 --count 60
 
-A change is drawn by its place: a comparison, a limit, an `and`, a call whose result nobody uses. The quick tests that
-import the changed module or its package run first, `make test` only for what survives them. It changes files: run it in
-a clone or worktree of its own.
+Each mutation changes a randomly chosen comparison, limit, `and` or call with an unused result. The quick tests that
+import the module or its package run first, and `make test` runs only if they pass. The tool edits files, so run it in a
+separate clone or worktree.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Fetch Kafka's jars and make its class archive, so that no test's time limit pays for it.
+"""Download Kafka's jars and build its class archive in advance, so that this does not count against a test's timeout.
 
     python -m tools.prepare_kafka
 
-**Delivery**: safe to repeat. **Bounds**: Maven's time limit and one start of a node. Where a part is missing nothing is
-done, and the tests that need it say so.
+It is safe to repeat. If a prerequisite is missing, it does nothing, and the tests that need Kafka report the reason.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What tests share: waiting for conditions, product processes, real servers on free ports, and what is required.
+"""Shared test helpers: waiting for conditions, running product processes and servers, and checking prerequisites.
 
-**Delivery**: every server a test starts is ended by its process id when its fixture or `with` block ends, also
-when the test fails. **Bounds**: every wait has a deadline, every server its own temporary folder and free port.
+Every server is stopped by process ID when its fixture or `with` block ends, even if the test fails. Every wait has a
+deadline, and every server has its own temporary directory and a free port.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
-"""The least a device needs to see of a bridge: deduplicates what arrives by MQTT in memory, and answers with
-acknowledgements.
+"""A minimal fake bridge that deduplicates MQTT batches in memory and acknowledges them.
 
-In a test it is a `with` block around a broker's port; `python -m tests.kit.acknowledger PORT` is a process.
-
-**Delivery**: everything is lost with it; a new one on the same port starts from nothing, as a log that was wiped would.
-**Bounds**: `keep` decides whether messages are kept (tests of some thousands) or only counted (load).
+Use it as a context manager in a test, or run `python -m tests.kit.acknowledger PORT`. It stores nothing on disk, so a
+new instance behaves like a wiped Kafka log. `keep` chooses between retaining messages and, for load tests, only
+counting them.
 """
 
 from __future__ import annotations

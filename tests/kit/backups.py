@@ -1,4 +1,4 @@
-"""A small stopped stack for tests of backups, the commands run in this process, and ways to damage files."""
+"""Helpers for backup tests: a small stopped stack, in-process commands and ways to corrupt files."""
 
 from __future__ import annotations
 

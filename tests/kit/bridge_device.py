@@ -1,7 +1,7 @@
-"""A scripted device for the bridge's tests: a list as spool, the acknowledgement protocol, and nothing else.
+"""A scripted device for bridge tests. It implements only the acknowledgement protocol and uses a list as its spool.
 
-**Delivery**: it trims on acknowledgements only and keeps every batch it ever accepted for the checker. **Bounds**: at
-most WINDOW batches unacknowledged; ends with its `with` block.
+It trims only on acknowledgements and remembers every accepted batch for later checks. At most WINDOW batches are
+unacknowledged.
 """
 
 from __future__ import annotations

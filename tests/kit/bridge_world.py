@@ -1,12 +1,9 @@
-"""A world around real bridges that tests move by hand: a log of one partition, an MQTT that loses nothing, devices.
+"""Run real bridges step by step against an in-memory Kafka partition, a lossless broker and fake devices.
 
-The bridges are the product's own service and log side, without sockets and with a clock moved by hand. Seeded faults
-are in tests/simulation/flow, whose devices, workers and lake are the product's too.
+There are no sockets, and the test advances the clock. For seeded faults, see tests/simulation/flow.
 
-Checkers are apart from the stories: `check_now` (nothing is trimmed above the dedup state's acknowledged seq, every
-bridge's dedup state equals that of all the records), `check_end` (each batch accepted was deduplicated exactly once).
-
-**Delivery**: nothing is kept. **Bounds**: one partition, a few devices, as many turns as asked for.
+`check_now` verifies that no device has trimmed an unacknowledged batch and that every bridge's deduplication state
+matches the log. `check_end` verifies that each accepted batch passed deduplication exactly once.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Several Mosquittos behind the face of one server, for tests of agents and bridges that know them all.
-
-**Delivery**: ended by their process ids with the `with` block. **Bounds**: those of `Mosquitto`.
-"""
+"""Several Mosquitto brokers behind the interface of one server, for testing agents and bridges that know them all."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""A headless Chromium for the console's pages, spoken to over a pipe: what a page shows, its errors, a picture.
+"""Control a headless Chromium over a pipe to read console pages, collect their errors and take screenshots.
 
     with Browser(tmp_path) as browser:
         browser.open("http://127.0.0.1:8088/", width=390, height=844)
         browser.until("document.querySelector('#well').textContent !== ''")
         assert browser.errors == []
 
-**Delivery**: it reaches nothing but 127.0.0.1, and ends with the block. **Bounds**: DEADLINE_S for each answer.
+The browser can reach only 127.0.0.1. Each reply must arrive within DEADLINE_S.
 """
 
 from __future__ import annotations

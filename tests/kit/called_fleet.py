@@ -1,4 +1,4 @@
-"""Simulated devices that take calls: the agent's own desk on a connection each, a played function, played troubles."""
+"""Simulated devices for remote call tests. Each runs the agent's real call handling with a fake function and faults."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Authorities and identities for tests: folders with key.pem, certificate.pem and authorities.pem.
+"""Create test certificate authorities and identity directories (key.pem, certificate.pem and authorities.pem).
 
     ca = Authority("plant")
     ca.identity(tmp_path / "bridge", "service:bridge")      # the folder, as the setting `identity` takes it
 
-**Delivery**: files are whole when `identity` returns. **Bounds**: elliptic-curve keys, so that one takes a millisecond.
+The keys are elliptic-curve keys, which take about a millisecond to generate.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""What must hold whatever has been killed, cut or stopped, apart from the scenarios that do so.
+"""Invariants that must hold in every fault injection scenario.
 
-`SnapshotWatch` is for readers while faults run: each snapshot is one state, and no later one is older.
-`end_violations` is for the end, when all is drained: ledgers, log and lake say the same.
+`SnapshotWatch` runs during the faults. It checks that each snapshot is consistent and no older than the previous one.
+`end_violations` runs after the pipeline has drained. It checks that the device ledgers, Kafka and the lake agree. Each
+violation is reported as one sentence.
 
-Each violation is a sentence with numbers; an empty list is what everybody wants.
-
-**Delivery**: reads only. **Bounds**: a few numbers are kept for each data file ever seen, and the end holds all rows in
-memory: meant for up to a million rows. Devices that skip seqs (full spools) are not for these checks.
+Limits: the final check holds all rows in memory and is meant for up to a million. The checks do not support devices
+that skip sequence numbers because their spool is full.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""A disk of its own that can be full: not even root may write to it then.
+"""Mount a small tmpfs and fill it, so that even root cannot write to it.
 
     with small_disk(folder, "64m"):
         with filled(folder):
             ...                     # whoever writes there is told that no space is left
 
-**Delivery**: the disk is gone with the block, the room is there again with the inner one. **Bounds**: a tmpfs, so what
-is on it takes memory; mounting needs root (`requires("small-disk")`).
+Leaving the inner block frees the space, and leaving the outer block unmounts the disk. Mounting needs root
+(`requires("small-disk")`).
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
-"""Every named crash point of the product, read from its source: a new one is in the list by itself.
+"""Find every crash point by parsing the product's source, so that new ones are tested automatically.
 
-A point is `crash_point("name")`; `crash_point(f"{point}.after")` in a function with the argument `point` stands for one
-point a text that is given to such an argument; `crash_point(f"bridge.move.{name.lower()}.before")` for one a value that
-VALUES lists for that expression. Anything else is an error, so that no point goes untested.
-
-**Delivery**: reads source only. **Bounds**: none but the size of the source.
+Three forms are recognised. `crash_point("name")` is one point. `crash_point(f"{point}.after")`, in a function with a
+`point` parameter, is one point for each string passed as that parameter.
+`crash_point(f"bridge.move.{name.lower()}.before")` is one point for each value that VALUES lists for the expression.
+Any other form is an error, so that no point goes untested.
 """
 
 from __future__ import annotations

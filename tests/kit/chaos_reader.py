@@ -1,13 +1,11 @@
-"""A reader beside the faults: takes one snapshot of the lake after the other, and checks each.
+"""A process that repeatedly takes and checks lake snapshots while a test injects faults.
 
     with SnapshotReader(chain.lake, tmp_path) as reader:
         ...                                  # faults
     reader.report.snapshots                  # after the block, which fails on the first violation
 
-A process of its own (`python -m tests.kit.chaos_reader LAKE REPORT INTERVAL_S`), as readers are.
-
-**Delivery**: ended with the block. **Bounds**: a check every `interval_s` at most; the first VIOLATIONS_MAX violations
-are kept.
+It runs as `python -m tests.kit.chaos_reader LAKE REPORT INTERVAL_S`, checks at most once per interval and keeps the
+first VIOLATIONS_MAX violations.
 """
 
 from __future__ import annotations

@@ -1,16 +1,12 @@
-"""Rows that a function numbers and counts by itself, so that one which the spool never wrote is missed.
+"""Let a test function number its own rows, to detect rows that never reached the spool.
 
-A ledger cannot say that: the spool writes it in the transaction that it judges. So each run of a function of
-`tests/faults` numbers its rows from 0, and says in a file of its own how many it has made, before the agent has them.
-In the lake the numbers of a run have no hole. Only its end may be missing, by what may be under way when an agent is
-killed; no row of these devices is refused, since their spools have room.
+The ledger cannot detect these, because the spool writes the ledger in the same transaction as the rows. Each run of a
+function in `tests/faults` therefore numbers its rows from 0 and writes the count to its own file before returning them.
+In the lake, a run's numbers must have no gaps. Only the last rows may be missing, because they may have been in flight
+when the agent was killed. The spools have enough space, so no row is rejected.
 
-    run = Run()                                    in the function: `run.take(5)` are the numbers of the next rows,
-                                                   `run.name("counter")` the series that says which run it is
-    RunWatch().holes(rows); .lost_ends(directory)  in the checker
-
-**Delivery**: the count is in the file before the rows are returned. **Bounds**: a file a run; the checker holds a
-number for each of the rows that it is given.
+In the function, `Run().take(5)` returns the next row numbers, and `Run.name("counter")` returns a series name that
+identifies the run. The checker calls `RunWatch.holes` and `RunWatch.lost_ends`.
 """
 
 from __future__ import annotations

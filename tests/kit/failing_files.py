@@ -1,10 +1,8 @@
-"""A layer between the product and its files, for tests: it sees every call that changes a disk before it is made.
+"""Intercept the file system calls of unmodified product code.
 
-Production code calls `os`, `open` and `sqlite3` as ever and pays nothing. In the block of `watched`, calls on files
-below one folder come to a hook first, which may let them pass, leave them out, or fail them with an OSError. What
-native libraries write (deltalake, DuckDB) is seen when the product syncs it.
-
-**Delivery**: what the hook lets pass is done. **Bounds**: one watch at a time; reading is not watched, opening is.
+Inside a `watched` block, calls that open or change files under one directory go to a hook first. The hook can allow the
+call, skip it or raise OSError. Writes by native libraries (deltalake, DuckDB) are seen only when the product syncs
+them. Reads are not intercepted, and only one watch can be active at a time.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""The method of SQLite's own tests: fail the N-th call that reaches the disk, for N = 1, 2, 3 ... until none is left.
+"""Fail the Nth disk call for N = 1, 2, 3 and so on, as SQLite's own tests do.
 
-At every N: the error is one of the product's and says what and where; what was promised is there when the process dies
-then, and when it goes on; and when the disk works again and the component is opened anew, it works.
-
-**Delivery**: a violation names seed, N and the call. **Bounds**: CALLS_MAX calls in a run.
+For every N, the component must raise one of its own errors that says what failed and where. Acknowledged data must
+survive whether the process dies or continues, and the component must work when it is reopened on a healthy disk. A
+violation names the seed, N and the call. A run may make at most CALLS_MAX calls.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""SQLite's own files under watch: each open, write, truncation, sync and deletion of SQLite's goes through a hook.
+"""Pass every open, write, truncate, sync and delete that SQLite performs through a test hook.
 
-The product's `sqlite3` module runs unmodified; a VFS (SQLite's file layer) of this kit stands between its library and
-the system's VFS, made the default while it is watched. Syncs of folders, which SQLite makes inside its VFS, are seen
-through the system call `openDirectory`, which SQLite lets tests replace (https://www.sqlite.org/c3ref/vfs.html).
+While a watch is active, a custom VFS (SQLite's file layer) is the default and forwards allowed calls to the system VFS.
+The `sqlite3` module is unmodified. Directory syncs happen inside the system VFS, so they are detected by replacing its
+`openDirectory` system call (https://www.sqlite.org/c3ref/vfs.html).
 
-**Delivery**: what the hook lets pass is done by the system's VFS. **Bounds**: one hook at a time; connections that were
-opened under watch go on without one after it.
+Only one hook can be active at a time. Connections opened during a watch keep working after it ends.
 """
 
 from __future__ import annotations

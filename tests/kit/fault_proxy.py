@@ -1,17 +1,22 @@
-"""Between an object store and its clients: an HTTP proxy that makes the faults that stores and networks have.
+"""An HTTP proxy that injects faults between an object store and its clients.
 
     with FaultProxy(store.port, Faults(seed, errors=0.1, lost=0.1)) as proxy:
         ...                     # with tests.kit.moto_server.environment(proxy.endpoint) in the environment
     assert proxy.counts["lost"] > 0
 
-What may happen to a request, each with its share: `errors` (500 or 503 SlowDown, the store never sees it), `slow`
-(the answer comes `slow_s` later), `lost` (the store does it, the connection closes without an answer), `late` (the
-store does it, the client is told 500), `reset` (the connection is reset before the store sees it). `conditions=False`
-takes If-None-Match away, as a store does that does not know it; `refused` are answered with `refusal`, status and
-code, and the store never sees them.
+Each fault applies to a given fraction of requests:
 
-**Delivery**: in the process of the test, one thread with an event loop. **Bounds**: requests and answers are held
-whole, up to BODY_BYTES_MAX; one request a connection to the store.
+    errors   The client gets 500 or 503 SlowDown, and the store never sees the request.
+    slow     The response is delayed by `slow_s`.
+    lost     The store executes the request, but the connection closes without a response.
+    late     The store executes the request, but the client gets 500.
+    reset    The connection is reset before the store sees the request.
+
+`conditions=False` strips If-None-Match, like a store that does not support it. Requests selected by `refused` get the
+status and code in `refusal` and never reach the store.
+
+The proxy runs in a thread of the test process. It buffers whole bodies, up to BODY_BYTES_MAX, and opens one connection
+to the store per request.
 """
 
 from __future__ import annotations

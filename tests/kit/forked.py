@@ -1,15 +1,13 @@
-"""Python processes, forked from one that has imported the product: importing takes a worker's processor 1.2 s, a fork
-0.02, and the tests start thousands.
+"""Start Python processes quickly by forking a server that has already imported the product.
+
+Importing takes 1.2 s of CPU time, a fork takes 0.02 s, and the tests start thousands of processes.
 
     done = run(edgewater("status", "--dir", folder))      # as `subprocess.run` with output and text
     done.returncode, done.stdout, done.stderr
 
-The same `main` runs with the same command line, environment, folder and output as after `exec` (`pythons.py`), and so
-do the Python processes that it starts. What a test sees of a process from outside (its memory), and what it imports by
-itself, needs `exec`: the fixture `executed`.
-
-**Delivery**: exit statuses come through the process that forks, which ends with the tests. **Bounds**: one such process
-for each worker of pytest.
+The process and its Python children get the same command line, environment, directory and output as after `exec` (see
+`pythons.py`). Tests that measure a process's memory or imports need a real `exec` and use the `executed` fixture. Each
+pytest worker has one fork server, which relays exit statuses and stops with the tests.
 """
 
 from __future__ import annotations

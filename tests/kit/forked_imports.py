@@ -1,5 +1,4 @@
-"""What `tests/kit/forked.py` has imported before it forks: all of the product, and what its commands load when they
-run."""
+"""The modules that the fork server in `forked.py` preloads: the whole product and what its commands import lazily."""
 
 import gc
 import importlib

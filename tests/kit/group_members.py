@@ -1,7 +1,7 @@
-"""Members of a consumer group that are polled all the time, as applications do.
+"""Consumer group members that poll continuously, as real applications do.
 
-A member of kafka-python takes part in a rebalance only while it is polled: one that stops when it has its share
-keeps the next generation waiting for it.
+A kafka-python consumer takes part in a rebalance only while it is polled. One that stops polling after its assignment
+blocks the next rebalance.
 """
 
 from __future__ import annotations

@@ -1,13 +1,11 @@
-"""Three deployments for `edgewater doctor --security`, in a network of their own: an open one and a guarded one.
+"""Run `edgewater doctor --security` on three deployments in an isolated network namespace and print the reports as
+JSON.
 
     unshare --net python -m tests.kit.guarded_world FOLDER
 
-The open one: a plain broker that admits everybody at all addresses, an agent that sends a password in plain text to
-another machine, a key that everybody can read, a certificate that ends this week. The guarded one: a broker that wants
-certificates and has rules, and an identity in order. The lawless one: the same without rules. Prints the reports as one
-JSON object.
-
-**Delivery**: ends what it has started. **Bounds**: the namespace has no way out; each step has a deadline.
+The open deployment has a broker without TLS or authentication on all addresses, an agent that sends a plain-text
+password to another machine, a world-readable key and a certificate that expires this week. The guarded one has a broker
+with client certificates and access rules, and a valid identity. The lawless one is the same without access rules.
 """
 
 from __future__ import annotations

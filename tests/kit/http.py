@@ -1,9 +1,9 @@
-"""HTTP over a plain socket, byte by byte: what a test needs to be rude.
+"""A raw-socket HTTP client, so that tests can also send malformed requests.
 
     with HttpCaller(port) as caller:
         answer = caller.request("POST", "/add", {"a": 1, "b": 2})
 
-**Delivery**: none. **Bounds**: each answer within 10 s and 16 MiB.
+Each response must arrive within 10 s and fit in 16 MiB.
 """
 
 from __future__ import annotations

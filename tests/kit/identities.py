@@ -1,10 +1,8 @@
-"""An authority for tests, and devices that ask it without a network.
+"""A certificate authority with a manual clock, and devices that enroll with it without a network.
 
-    place = TestedAuthority(tmp_path)
-    granted = place.enrol("pump-7", key)         # a certificate for this key
-    place.now_s += 3600                          # time is what the test says
-
-**Delivery**: in the test's folder. **Bounds**: as the authority's.
+place = TestedAuthority(tmp_path)
+granted = place.enrol("pump-7", key)         # a certificate for this key
+place.now_s += 3600                          # time is what the test says
 """
 
 from __future__ import annotations

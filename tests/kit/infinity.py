@@ -1,6 +1,7 @@
-"""Grafana with its Infinity data source, as far as a server sees it: the requests of a dashboard, and what is read.
+"""Imitate the requests that Grafana's Infinity data source sends for a dashboard, and how it reads the responses.
 
-Grafana puts in the variables, Infinity's backend the dashboard's time; the rows become columns with the chosen types.
+Grafana substitutes the variables, and Infinity's backend substitutes the time range. The returned rows are converted to
+columns of the configured types.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Three nodes of real Kafka in the test's own process, killed and started one by one, and Mosquitto beside them.
+"""A real three-node Kafka cluster whose nodes can be killed and restarted individually, plus Mosquitto.
 
-**Delivery**: every process is ended with the `with` block. **Bounds**: 180 s for the nodes to serve.
+The nodes have 180 s to become ready. All processes stop when the `with` block ends.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""A lake in need of upkeep, and a process that does it: `python -m tests.kit.lake_keeper DIR HOURS [zombie]`.
+"""Build a lake that needs maintenance, and maintain it with `python -m tests.kit.lake_keeper DIR HOURS [zombie]`.
 
-The lake has readings with their aggregates in small files, some of them merged and not yet deleted, old states, an
-orphan, and a table `events` of which one file is too old, one mostly, one not. The process does upkeep with a clock
-that is HOURS ahead until nothing is left to do; a `zombie` believes that it holds the lease, whatever the log says.
+The lake has readings and aggregates in small files, merged files that are not yet deleted, old job states and an orphan
+file. Its `events` table has one expired file, one mostly expired file and one current file.
 
-**Delivery**: killed wherever a test says, it goes on when it is started again.
+The process runs maintenance with its clock HOURS ahead until no work is left, and resumes if it is killed and
+restarted. With `zombie`, it assumes that it holds the lease regardless of the transaction log.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""Processes that are killed at a crash point, readers that pin snapshots all the while, and the count of both.
+"""Kill lake processes at crash points while readers continuously pin and check snapshots.
 
-The processes are forked by a server (this module, run), which has loaded the libraries and done nothing with them, so
-that each starts at once. It is asked by lines of JSON: [point, name of what to run, arguments...] gives a process id,
-[process id] gives null or how it ended.
+Run as a program, this module is a fork server that has imported the libraries but not used them, so children start at
+once. It reads JSON lines. `[point, name, arguments...]` starts a child and returns its process ID. `[process ID]`
+returns how the child exited, or null if it is still running.
 
-**Delivery**: a process that was not killed as told fails its test, and so does a snapshot that is not whole.
-**Bounds**: `KILLED_S` for a process to get to its crash point.
+A test fails if a snapshot is inconsistent or a child is not killed at its crash point within `KILLED_S`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Hand-made records of the lake's transaction log, a log over a directory, and storage that fails on demand."""
+"""Helpers for transaction log tests: hand-built records, a directory-backed log and storage that fails on demand."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Small tables of (id, x) for tests of people's own transactions, and what becomes of them."""
+"""Small (id, x) tables and helpers for testing user transactions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Readings for tests of the lake."""
+"""Sample readings for lake tests."""
 
 from __future__ import annotations
 

@@ -1,13 +1,11 @@
-"""Processes that change one lake at once: run as `python -m tests.kit.lake_transfers VERB DIR ...`.
+"""Processes that modify one lake concurrently. Run as `python -m tests.kit.lake_transfers VERB DIR ...`.
 
     move DIR NAME COUNT SEED      moves amounts between accounts of two tables, COUNT times, each with a row in `moves`
     hold DIR POINT HOW            appends to `held` until it is disturbed within applying, at the crash point POINT
 
-A mover counts its moves in the table itself, so that it goes on where it stands after a kill. A holder is `stopped`
-(SIGSTOP, until somebody continues it) or `disconnected` (nothing it creates gets to the lake, until a line comes from
-standard input); then it appends some more and ends.
-
-**Delivery**: each line on standard output was committed. **Bounds**: it ends after COUNT moves, or six appends.
+`move` records its progress in the table, so it resumes after a kill. `hold` is either `stopped` (by SIGSTOP, until it
+is continued) or `disconnected` (its writes do not reach the lake until it reads a line from standard input). It then
+continues, up to six appends in total. Each line on standard output reports a committed transaction.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
-"""A process that fills a lake: run as `python -m tests.kit.lake_writer DIR TRANSACTIONS`, killed wherever a test says.
+"""A lake writer for crash tests. Run as `python -m tests.kit.lake_writer DIR TRANSACTIONS`.
 
-Each transaction appends ROWS readings and their aggregates and moves the chain of job `readings`, partition 0, by
-one; its number in the chain is the rows' seq. From GROWS_AT on, readings have the column `unit`. Checkpoints come after
-few records, so that a short run passes every crash point.
-
-**Delivery**: started again, it goes on where the chain stands. **Bounds**: it ends after TRANSACTIONS in the chain.
+Each transaction appends ROWS readings with their aggregates and advances the commit chain of job `readings`, partition
+0. The rows' seq is the transaction's number in that chain. From GROWS_AT on, the readings also have a `unit` column.
+Checkpoints are frequent, so a short run reaches every crash point. After a restart, the writer resumes from the chain
+and stops at TRANSACTIONS.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A small lake as the default job leaves it: readings, aggregates, dead letters, gaps, a chain with its dedup state.
+"""Build a small lake like the default job's: readings, aggregates, dead letters, gaps and deduplication state.
 
-**Delivery**: nothing is kept. **Bounds**: three devices, one partition.
+It has three devices and one partition.
 """
 
 from __future__ import annotations

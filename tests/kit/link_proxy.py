@@ -1,16 +1,15 @@
-"""A TCP link that breaks: between a server and its clients, with cuts, slowness and connections that go nowhere.
+"""A TCP proxy that simulates connection resets, latency and half-open connections.
 
     with LinkProxy("127.0.0.2", log.port, "127.0.0.1", log.port) as link:
         link.cut(0.5)               # half of the connections are reset
         link.slow(0.2, 3.0)         # for 3 s each piece of data comes 0.2 s later
         link.half_open(2.0)         # for 2 s what is sent vanishes, then the connections are reset
 
-It listens at another address of this machine with the server's port. `replaced` exchanges texts of equal length in what
-the server says: a Kafka server tells clients where it is, and they shall come back through here.
+It listens on another local address with the server's port. `replaced` substitutes strings of equal length in the
+server's responses, so that the address Kafka advertises leads clients back through the proxy.
 
-**Delivery**: in the process of the test, one thread with an event loop; what vanished is followed by a reset, as when a
-router comes back that has forgotten its connections. **Bounds**: a piece of CHUNK_BYTES is held for each direction of a
-connection.
+Dropped data is always followed by a reset, as when a router restarts. The proxy runs in a thread of the test process
+and buffers CHUNK_BYTES per direction and connection.
 """
 
 from __future__ import annotations

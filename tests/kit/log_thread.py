@@ -1,9 +1,8 @@
-"""The embedded log in a thread of the test's own process: there in milliseconds, for what one client does with it.
+"""Run the embedded Kafka server in a thread of the test process. It starts in milliseconds but does not apply
+retention.
 
     with log_thread(tmp_path) as log:
         LogProducer(log.bootstrap_servers)
-
-**Delivery**: as the log's process, but nothing looks after old records. **Bounds**: it ends with the `with` block.
 """
 
 from __future__ import annotations

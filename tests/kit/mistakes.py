@@ -1,8 +1,8 @@
-"""Command lines that fail, as a person types them, and what the one message has to say.
+"""Run a command line that should fail, and check its exit status and error message.
 
     mistake(tmp_path, "agent", "run", "--devcie", "x").says(2, "--devcie", "did you mean --device?")
 
-**Delivery**: nothing is kept. **Bounds**: a command that does not end within 60 s is killed and fails the test.
+A command that runs longer than 60 s is killed and fails the test.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""A real Mosquitto on a free port, with the configuration that the product generates.
+"""Run a real Mosquitto on a free port with the configuration that the product generates.
 
-**Delivery**: ended by its process id with the `with` block. **Bounds**: a start is tried five times, since a free port
-may be taken between choosing and listening.
+Startup is tried five times, because another process may take the port before Mosquitto binds it.
 """
 
 from __future__ import annotations

@@ -1,14 +1,11 @@
-"""An object store for tests: moto's S3 server as a process, started on a port the system chooses.
+"""Run moto's in-memory S3 server on a free port. `python -m tests.kit.moto_server PORT_FILE` is the server process.
 
     with Moto(tmp_path) as store:
         store.make_bucket("bucket")
         lake.open("s3://bucket/lake", create=True)     # with store.environment() in the environment
 
-Run as `python -m tests.kit.moto_server PORT_FILE` it is the server. moto looks whether an object exists and then puts
-it, in several threads at once; a store that knows conditional puts does both as one, so here puts wait for each other.
-
-**Delivery**: objects are in memory and gone with the process: what power loss does to a store is not tested.
-**Bounds**: the test's.
+moto's existence check and put are not atomic across threads, so this server serialises puts to make conditional puts
+work. It cannot test what power loss does to an object store.
 """
 
 from __future__ import annotations

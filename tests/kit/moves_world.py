@@ -1,13 +1,10 @@
-"""A world in which shards move, moved by hand: partitions, real bridges, workers on real dedup states, a lake of
-positions.
+"""Run shard moves step by step with real bridges, in-memory partitions and simplified workers.
 
-The bridges are the product's own; a worker here is the product's taking up, waiting at IN and dedup state, without
-columns. Seeded faults are in tests/simulation/flow, whose workers and lake are the product's too.
+The workers use the product's code for taking over a partition, waiting at IN records and deduplicating, but they decode
+no columns. For seeded faults, see tests/simulation/flow.
 
-Checkers: `check_now` (nothing is trimmed that no partition's dedup state has, every bridge's dedup state is the log's),
-`check_end` (every batch is in the lake exactly once, each device's in order).
-
-**Delivery**: nothing is kept. **Bounds**: PARTITIONS partitions, a few devices.
+`check_now` verifies that every trimmed batch is in some partition's deduplication state and that every bridge's state
+matches the log. `check_end` verifies that every batch is in the lake exactly once, in order per device.
 """
 
 from __future__ import annotations

@@ -1,6 +1,5 @@
-"""An MQTT client for tests: paho with every wait bounded, and a bare socket for what a good client would never do.
-
-**Delivery**: clients are closed with their `with` block. **Bounds**: each wait has a deadline of `timeout_s` seconds.
+"""MQTT clients for tests: a paho client whose waits time out after `timeout_s`, and a raw socket for protocol
+violations.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
-"""Kafka clients of older versions: fetched once from PyPI and Maven Central, pinned, kept in the cache folder.
+"""Download and cache pinned older Kafka clients from PyPI and Maven Central.
 
-Python clients are lists with hashes in tests/conformance/old-clients (one folder for each list), Java clients the
-versions in JAVA_VERSIONS through the pom in tests/conformance/java.
-
-**Delivery**: a folder is renamed into place when it is whole. **Bounds**: about 100 MB in all, with Maven's own
-repository; a fetch ends after FETCH_TIMEOUT_S.
+The Python clients are listed with hashes in tests/conformance/old-clients. The Java clients are the JAVA_VERSIONS,
+fetched with the pom in tests/conformance/java. Each directory is renamed into place once it is complete. The cache
+takes about 100 MB, and a download times out after FETCH_TIMEOUT_S.
 """
 
 from __future__ import annotations

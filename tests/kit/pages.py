@@ -1,6 +1,6 @@
-"""Documentation pages, run as a reader would: files written, commands typed, servers left running until the page ends.
+"""Execute a documentation page as a reader would: write its files, run its commands and start its servers.
 
-A page's fenced blocks, in order:
+The fenced blocks are handled in order:
 
     ```python title=boiler.py     written to that file (any language with a title)
     ```python                     run as a script
@@ -8,12 +8,12 @@ A page's fenced blocks, in order:
     ```sh background              each command runs until the page ends; the next block waits for its start
     anything else                 for the eye only
 
-A command must end with status 0, or with N where it ends in `# exits N`. `<!-- until: TEXT -->` before a block repeats
-its last command until its output holds TEXT: what takes a moment on its way takes a moment here too. Well-known ports
-in the page are replaced by free ones, so that pages run beside each other and beside a real broker.
+A command must exit with status 0, or with N if it ends in `# exits N`. `<!-- until: TEXT -->` before a block repeats
+the block's last command until its output contains TEXT. Well-known ports are replaced by free ones, so pages can run in
+parallel and next to a real broker.
 
-**Delivery**: everything a page started is ended by its process group. **Bounds**: COMMAND_TIMEOUT_S a command,
-DEADLINE_S for a repeated one and for a server's start.
+Everything that a page starts is stopped by process group. A command times out after COMMAND_TIMEOUT_S. Repeated
+commands and server starts time out after DEADLINE_S.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Programs that know Delta or Parquet and nothing of Edgewater, and their rows in one form that can be compared.
-
-**Delivery**: reads only. **Bounds**: rows are held in memory.
-"""
+"""Read the lake with third-party Delta and Parquet readers, and normalise their rows for comparison."""
 
 from __future__ import annotations
 

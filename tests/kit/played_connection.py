@@ -1,4 +1,4 @@
-"""The agent's connection to a broker without a network, for tests that decide themselves what arrives."""
+"""A fake MQTT connection for the agent, with which a test decides which messages arrive."""
 
 from __future__ import annotations
 

@@ -1,10 +1,8 @@
-"""A stack that is played: its parts' status files, written again and again, and the console that shows them.
+"""A fake stack for console tests. It keeps rewriting the services' status files and serves a console on 127.0.0.1.
 
-    with PlayedStack(tmp_path) as stack:
-        stack.devices = [stack.device("cellar"), stack.device("attic", silent=True)]
-        browser.open(stack.url, width=390, height=844)
-
-**Bounds**: one console at 127.0.0.1, which ends with the block.
+with PlayedStack(tmp_path) as stack:
+    stack.devices = [stack.device("cellar"), stack.device("attic", silent=True)]
+    browser.open(stack.url, width=390, height=844)
 """
 
 from __future__ import annotations

@@ -1,14 +1,12 @@
-"""What systemd does with the agent's unit, where there is no systemd: its commands, run as the unit says.
+"""Run the agent's systemd unit on a machine without systemd.
 
     with PlayedSystemd(unit_file, folder, watchdog_s=2) as service:
         service.start()                     # ExecStartPre, then ExecStart, with a socket for notifications
         service.told("READY=1")
 
-A unit of a system installed below a root folder runs in that folder, with the machine's programs mounted into it, and
-as the unit's user.
-
-**Delivery**: processes are ended by their ids, and mounts with their namespace. **Bounds**: of the hardening the
-filter of system calls, where it can be had, and the user's missing rights.
+A unit installed under an alternative root runs in that root as the unit's user, with the host's programs mounted into
+it. Of the unit's hardening, only the unprivileged user and, where available, the system call filter are applied.
+Processes are stopped by ID, and the mounts disappear with their namespace.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Ports for servers that cannot choose one themselves.
-
-**Delivery**: see `tests.kit`. **Bounds**: a port was free a moment ago, no more.
-"""
+"""Find free ports for servers that cannot choose one. Another process may take a port before the server binds it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""A real PostgreSQL in a temporary folder, on a Unix socket there and on no port.
-
-**Delivery**: ended by its process id with the `with` block. **Bounds**: DEADLINE_S to start; nothing is kept.
-"""
+"""Run a real PostgreSQL in a temporary directory. It listens only on a Unix socket and must start within DEADLINE_S."""
 
 from __future__ import annotations
 

@@ -1,18 +1,19 @@
-"""A disk that loses power: what was not synced may be gone, torn, or damaged; what was synced is there.
+"""Simulate power loss on a disk. Synced data survives, and unsynced data may be missing, torn or corrupt.
 
     disk = PowerDisk(root)                      # all that is in root now counts as synced
     with watched(root, disk.hook): ...          # the product works on real files in root
     disk.cut(target, generator)                 # in `target`: one state that a loss of power now may leave
 
-The rules are POSIX's, as a journalling file system follows them, and no kinder:
+The model gives only the guarantees of POSIX on a journalling file system.
 
-- a file has the bytes of its last fsync, and of what changed since any part: nothing, all of it, a prefix that ends at
-  any byte, or any of its sectors; a bit of what changed may be wrong; its length may be the old, the new or between;
-- a folder has the names of its last fsync, and of what changed since any part; a rename is there or is not, whole;
-- a file whose name is synced and whose bytes never were is empty, or as above.
+A file keeps the contents of its last fsync. Of later changes it may keep nothing, everything, any prefix or any set of
+sectors. One changed bit may be flipped, and the length may be anywhere between the old and the new one. This also
+applies to a file whose name was synced but whose contents never were.
 
-**Delivery**: the product's own files are only read. **Bounds**: the synced bytes of every file are in memory, and a
-descriptor is open for each; the disk has at most some thousand files of some MiB.
+A directory keeps the entries of its last fsync and any subset of later changes. A rename is atomic.
+
+Limits: the synced contents of every file are held in memory, with one open descriptor each. This suits a few thousand
+files of a few MiB. The product's own files are only read.
 """
 
 from __future__ import annotations

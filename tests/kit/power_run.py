@@ -1,11 +1,11 @@
-"""Lives of a component between losses of power: it works, power goes at a seeded moment, what is left is opened again.
+"""Run a component through repeated simulated power losses and check each recovery.
 
-A `World` knows the component and what it has promised. In each life the component runs on a `PowerDisk`. Before some of
-the calls that reach the disk, chosen by the seed, the state that a loss of power then may leave is put aside, with what
-was promised by then; when the life is over each is opened and checked, and the next life begins on the last one. So
-recovery too is interrupted, as often as the work it follows.
+A `World` drives the component and tracks what it has acknowledged. One run between two power losses is called a life.
+Before up to CUTS_A_LIFE disk calls, chosen by the seed, a possible post-crash disk state is saved together with what
+had been acknowledged. Each saved state is then opened and checked. The next life starts from the last one, so recovery
+itself is interrupted too.
 
-**Delivery**: a violation names seed, life and the call before which the power went. **Bounds**: CUTS_A_LIFE states.
+A violation names the seed, the life and the call before which power was lost.
 """
 
 from __future__ import annotations

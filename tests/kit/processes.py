@@ -1,4 +1,4 @@
-"""Product processes under test: started in a folder of their own, killed and ended by their id.
+"""Start, kill and restart product processes in tests. Each runs in its own directory.
 
     with Product(tmp_path / "run", "bridge", ["bridge", "run", "--run-dir", str(tmp_path / "run")]) as bridge:
         port = bridge.ready()["port"]
@@ -6,9 +6,9 @@
         bridge.start()         # the same command again
         bridge.ready()
 
-**Delivery**: a process is ended with the `with` block, also after a failure. **Bounds**: a process that does not end
-on SIGTERM within `end_timeout_s` is killed and the test fails; standard error goes to a file, of which a failure
-shows the last 4,000 characters.
+The process is stopped by ID when the `with` block ends, even after a failure. If it ignores SIGTERM for
+`end_timeout_s`, it is killed and the test fails. Standard error goes to a file, and a failure shows its last 4,000
+characters.
 """
 
 from __future__ import annotations

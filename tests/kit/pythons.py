@@ -1,11 +1,8 @@
-"""Python programs without `exec`: a process that has imported the product becomes `python -m module ...`, `python -c
-code ...` or `python script ...`, and starts its own Python children the same way.
+"""Run `python -m`, `python -c` or a script in a forked process without `exec`, so that imported modules stay loaded.
 
-A forked program has its command line (also in /proc), environment, folder, session and open files as after `exec`, and
-what its parent wanted run before it. What was imported stays, which is the point.
-
-**Delivery**: a program ends as the interpreter would: its exit status, a traceback on standard error. **Bounds**: a
-process with threads starts its children by `exec`, since a lock of theirs would stay locked.
+The program gets the same command line (also in /proc), environment, directory, session and open files as after `exec`,
+and it exits as the interpreter would. It starts its own Python children in the same way. A process with threads uses a
+real `exec`, because a lock held by another thread would stay locked in the child.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Files of a replay, as tests write and read them."""
+"""Write and read input files for replay tests."""
 
 from __future__ import annotations
 

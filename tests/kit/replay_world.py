@@ -1,7 +1,7 @@
-"""A replay without a network: batches go into real spools, and a test says when the process dies.
+"""Run a file replay into real spools without a network, and simulate kills at chosen commits.
 
-**Delivery**: `Died` is raised in the place of a kill, before or after a commit; what the spools then hold is what they
-would hold after kill -9 (tests/integration kills real processes). **Bounds**: small units, so that there are many.
+`Died` is raised before or after a commit, which leaves the spools as SIGKILL would. The tests in tests/integration kill
+real processes.
 """
 
 from __future__ import annotations

@@ -1,12 +1,10 @@
-"""What a test needs beyond Python: skip with the reason, or fail where everything is required.
+"""Skip or fail tests whose external prerequisites are missing, depending on `EDGEWATER_REQUIRE`.
 
-`EDGEWATER_REQUIRE` says how strict to be:
+    unset      Skip the test and show the command that installs the prerequisite.
+    embedded   Also skip real services that are installed, to keep `make test` short.
+    all        Fail the test, unless the prerequisite is in MAY_SKIP. .ci/run uses this.
 
-- unset: what is missing is skipped, with the command that installs it;
-- `embedded` (`make test`): real services are skipped even where they are installed, so the run stays short;
-- `all` (.ci/run): what is missing fails the test; only parts in MAY_SKIP are skipped.
-
-**Delivery** and **Bounds**: nothing is kept; what was found is remembered for the life of the process.
+Lookups are cached for the life of the process.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""`edgewater up` on a directory, as a user starts it.
-
-**Delivery**: whoever starts it kills `product`. **Bounds**: 60 s for a start.
-"""
+"""Run `edgewater up` on a directory, as a user would. It has 60 s to start, and the caller must kill `product`."""
 
 from __future__ import annotations
 

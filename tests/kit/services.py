@@ -1,12 +1,11 @@
-"""Brokers and logs for tests: embedded ones, real ones, and a pair of both kinds behind one face.
+"""Start an MQTT broker and a Kafka server for a test. The embedded and the real servers have the same interface.
 
     with embedded_services(tmp_path) as services:      # or real_services(tmp_path)
         services.mqtt_url, services.bootstrap_servers
         services.mqtt.kill(); services.mqtt.start()    # same port, same directory
         services.log.kill(); services.log.start()
 
-**Delivery**: servers are ended by their process ids with the `with` block. **Bounds**: 60 s for a server to be ready
-(Kafka 180, which includes fetching its jars).
+A server has 60 s to become ready. Apache Kafka has 180 s, which includes downloading its jars.
 """
 
 from __future__ import annotations

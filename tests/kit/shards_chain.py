@@ -1,8 +1,4 @@
-"""Devices, bridge, worker and lake over a log whose shards move, with what the lake must hold in the end.
-
-**Delivery**: every process is ended by its id with the `with` block. **Bounds**: ROWS rows a batch, a window of batches
-for each device.
-"""
+"""Run devices, a bridge, a worker and a lake while shards move between partitions, and check the lake's final contents."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""A process that reads a whole spool, as an agent's sender does: `python -m tests.kit.spool_reader DIRECTORY`.
+"""Read a whole spool as the agent's sender does. Run as `python -m tests.kit.spool_reader DIRECTORY`.
 
-It prints a line for each message: first and last seq, and a batch's value, or why its seqs are skipped.
-
-**Delivery**: as the spool's; what is damaged becomes a skip record. **Bounds**: all messages in memory.
+For each message, print its first and last seq and either the batch's value or the reason for skipping it. Corrupt
+batches become skip records.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Batches and spools for tests of the agent.
-
-**Delivery**: spools are real files in the test's folder. **Bounds**: small batches, unless a test asks for larger.
-"""
+"""Build batches and real on-disk spools for agent tests."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""One of several processes that fill a lake at once, and go on through faults as a worker does: run as
-`python -m tests.kit.store_writer PLACE PARTITION TRANSACTIONS`.
+"""One of several concurrent lake writers, which retries after faults as a worker does.
 
-Each transaction appends ROWS readings of the partition's own device with their aggregates, and moves the partition's
-chain by one; its number in the chain is the rows' seq. Checkpoints come after few records.
+    python -m tests.kit.store_writer PLACE PARTITION TRANSACTIONS
 
-**Delivery**: started again, it goes on where the chain stands. **Bounds**: `_TRIES` of each step against RetryError.
+Each transaction appends ROWS readings of the partition's device with their aggregates and advances the partition's
+commit chain. The rows' seq is the transaction's number in that chain, from which a restarted writer resumes.
+Checkpoints are frequent. Each step is tried up to `_TRIES` times on RetryError.
 """
 
 from __future__ import annotations

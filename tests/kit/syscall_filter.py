@@ -1,9 +1,10 @@
-"""The unit's SystemCallFilter without systemd: its sets of system calls from `systemd-analyze`, loaded by libseccomp.
+"""Apply the unit's SystemCallFilter without systemd, using `systemd-analyze` for the call sets and libseccomp to load
+them.
 
     python syscall_filter.py LIST COMMAND...      runs COMMAND with nothing but the calls named in the file LIST
 
-**Delivery**: a call that is not allowed fails with EPERM, as the unit says; the filter is inherited. **Bounds**: where
-systemd-analyze or libseccomp is missing there is no list (`allowed_calls` gives none), and no filter.
+Other calls fail with EPERM, and child processes inherit the filter. If systemd-analyze or libseccomp is missing, no
+filter is applied.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""A bridge and a worker with identities between a broker, a log and a lake, and a device whose readings must land.
-
-**Delivery**: processes end with `landed`. **Bounds**: each wait has its timeout.
-"""
+"""Run a bridge and a worker with TLS identities, and check that a device's readings reach the lake."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""An OpenTelemetry collector as far as a sender sees it: OTLP by HTTP on a free port, spans kept by their trace.
-
-**Delivery**: its port is closed with the `with` block. **Bounds**: everything that comes is kept in memory.
-"""
+"""A fake OpenTelemetry collector. It accepts OTLP over HTTP on a free port and keeps spans in memory, grouped by trace."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Two machines on one cable: namespaces of the kernel, each with its own network, address and host name.
+"""Simulate two connected machines with Linux namespaces. Each has its own network, address and host name.
 
     with two_machines() as (server, device):
         subprocess.run([*server.inside, "hostname"])        # server, reached by the other one at server.address
 
-**Delivery**: namespaces and cable go with the two processes that hold them. **Bounds**: needs root and iproute2.
+This needs root and iproute2. The namespaces and the link disappear with the two processes that hold them.
 """
 
 from __future__ import annotations

@@ -1,11 +1,9 @@
-"""`edgewater` as a shell finds it in its PATH, forked from a process that has imported the product.
+"""Provide a fast `edgewater` executable for a shell's PATH, backed by the fork server.
 
     with typed_commands() as folder:        # has a program `edgewater`, for the PATH of a shell
 
-The program hands its files, arguments, environment and folder to the process that forks, passes signals on, and ends as
-the command does.
-
-**Delivery**: a command is killed when the program that stands for it is gone. **Bounds**: none of its own.
+The executable passes its open files, arguments, environment, directory and signals to the forked command and exits with
+the command's status. If the executable dies, the command is killed.
 """
 
 from __future__ import annotations

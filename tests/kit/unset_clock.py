@@ -1,7 +1,4 @@
-"""What became of rows whose value is the true time at which they were measured: so each says whether its `ts` is right.
-
-**Delivery**: pure. **Bounds**: value by value, for some thousand rows.
-"""
+"""Check the timestamps of rows whose value is the true time of their measurement."""
 
 from __future__ import annotations
 

@@ -1,10 +1,8 @@
-"""A device, a bridge and the network between them in one thread, with faults from a seed.
+"""Simulate a device, a bridge and the network between them in one thread, with seeded faults.
 
-The device is the real sender, spool and uplink; the bridge is the real dedup state over a list; only the network and
-the time are played. Messages are lost, doubled, delayed past each other; connections end; bridges forget whom they
-served; the device is killed and opened again, from its own files or from a copy of them that somebody made earlier.
-
-**Delivery**: checked by `check` after every step, and `finish` when the faults end. **Bounds**: some hundred steps.
+The sender, spool, uplink and deduplicator are real. The network and the clock are simulated. Messages are lost,
+duplicated and reordered, connections drop, and the bridge forgets its devices. The device is killed and reopened from
+its own files or from an earlier copy. `check` runs after every step, and `finish` runs when the faults end.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Wait for a condition with a deadline, instead of sleeping and hoping.
-
-**Delivery**: nothing is kept. **Bounds**: a wait ends at its deadline with an AssertionError saying what was awaited
-and what was last seen.
-"""
+"""Wait for a condition. At the deadline, raise AssertionError with what was expected and what was last seen."""
 
 from __future__ import annotations
 

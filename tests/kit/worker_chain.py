@@ -1,7 +1,4 @@
-"""A log, worker processes and a lake, with a ledger of what was produced, for tests of workers.
-
-**Delivery**: appends are repeated by the test's own hand where it matters. **Bounds**: everything is kept in memory.
-"""
+"""Run a Kafka server, worker processes and a lake for worker tests, and keep an in-memory ledger of what was produced."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""A log and a lake in memory for tests of the worker: messages of known rows, records, chains, failures on demand.
+"""An in-memory Kafka log and lake for worker tests, with sample messages and failures on demand.
 
-**Delivery**: the lake decides as the real one does: a link that does not name its chain's last transaction voids.
-**Bounds**: everything is kept until the test ends.
+Like the real lake, the fake one rejects a commit that does not name the last transaction of its commit chain.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A folder for disks that lose power or fail: in memory where there is such a place, since nothing here has to last."""
+"""Provide a directory for simulated disks, on an in-memory file system if there is one."""
 
 from __future__ import annotations
 

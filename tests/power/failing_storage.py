@@ -1,4 +1,4 @@
-"""A store of the lake whose n-th verb fails, before or after it was done."""
+"""Lake storage whose Nth operation fails, either before or after it takes effect."""
 
 from __future__ import annotations
 

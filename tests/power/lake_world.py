@@ -1,4 +1,6 @@
-"""A lake on a local disk that loses power: what was decided is there once and whole, what was not is not seen."""
+"""A lake workload for power loss tests. Committed transactions must appear once and in full, and others must stay
+invisible.
+"""
 
 from __future__ import annotations
 

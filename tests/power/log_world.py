@@ -1,4 +1,8 @@
-"""A log that loses power: what was acknowledged is read, once, in order, and of the rest a prefix; topics are whole."""
+"""A workload for power loss tests of the embedded Kafka server.
+
+Acknowledged records must be readable once and in order, followed by at most a prefix of the others. Topics must be
+complete.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""A spool that loses power: what `append` accepted is there until its acknowledged seq came, groups are whole, epochs
-new."""
+"""A spool workload for power loss tests.
+
+A batch that `append` accepted must survive until it is acknowledged. Group commits must be atomic, and epochs must not
+be reused.
+"""
 
 from __future__ import annotations
 

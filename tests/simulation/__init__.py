@@ -1,1 +1,1 @@
-"""Models that run the deciding code itself against simulated services, over all or many seeded schedules."""
+"""Run the product's real logic against simulated services, under exhaustive or seeded schedules."""

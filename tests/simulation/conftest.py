@@ -1,4 +1,4 @@
-"""Figures that several tests add up to, in however many processes pytest runs them."""
+"""Sum the statistics that simulation tests report, across all pytest processes."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""What the project is made of: whether the lock fits, what is known against it, its licences, its bill of materials.
+"""Audit the dependencies (lock file, vulnerabilities and licences) and generate the bill of materials.
 
     python -m tools.supply_chain audit           (or: make audit)
     python -m tools.supply_chain bill dist       (part of: make build)
 
-Each question is asked of the tool that is made for it: uv, pip-audit, cyclonedx-py. What may stay although one of them
-complains is in requirements/accepted.toml, with a reason.
+The work is done by uv, pip-audit and cyclonedx-py. Accepted findings are listed with reasons in
+requirements/accepted.toml.
 """

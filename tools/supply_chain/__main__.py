@@ -1,4 +1,4 @@
-"""The audit and the bill of materials, from the command line; see the package."""
+"""The command line for the dependency audit and the bill of materials."""
 
 from __future__ import annotations
 

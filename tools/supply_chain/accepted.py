@@ -1,6 +1,6 @@
-"""requirements/accepted.toml: what the audit would refuse and may stay, each with a reason.
+"""Read the audit exceptions in requirements/accepted.toml.
 
-**Delivery**: read only. **Bounds**: a vulnerability is accepted until a day, at most YEAR_DAYS ahead.
+Each needs a reason. An exception for a vulnerability also needs an expiry date at most YEAR_DAYS ahead.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
-"""What is known against the locked packages, asked of PyPI's advisories through pip-audit.
+"""Look up known vulnerabilities of the locked packages with pip-audit, which sends their names and versions to PyPI.
 
-pip-audit says "No known vulnerabilities found", with status 0, also when nobody answered for a single package. So its
-JSON is read, and there are three outcomes: nothing known, something known, could not ask.
-
-**Delivery**: sends names and versions of locked packages. **Bounds**: one package first, and when nobody answers for
-that, no more; ASK_TIMEOUT_S.
+pip-audit reports "No known vulnerabilities found" and exits with 0 even if every lookup failed. This module therefore
+reads its JSON and distinguishes three outcomes: clean, vulnerable and lookup failed. It tries one package first and
+stops if that lookup fails. The timeout is ASK_TIMEOUT_S.
 """
 
 from __future__ import annotations

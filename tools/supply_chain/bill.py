@@ -1,10 +1,8 @@
-"""The bill of materials of what users install, as CycloneDX, and the licences in it.
+"""Generate a CycloneDX bill of materials for what users install, and check its licences.
 
-`installed` finds what the wheel brings along with some extras; an environment that holds the metadata of these packages
-only is what cyclonedx-py then describes.
-
-**Delivery**: the same environment gives the same bytes: no time, no random number. **Bounds**: the packages of the
-platform and the Python version it is made on; BILL_TIMEOUT_S.
+`installed` finds the wheel's dependencies for given extras. cyclonedx-py then describes an environment that holds only
+their metadata. The output is reproducible and covers only the current platform and Python version. The timeout is
+BILL_TIMEOUT_S.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""Whether everything that is fetched is pinned: Python packages with hashes, Maven's artifacts by exact versions.
+"""Check that every download is pinned: Python packages by hash and Maven artifacts by exact version.
 
-`complete` asks uv to resolve pyproject.toml anew with the lock's own versions preferred: what comes out is the lock,
-unless a requirement is missing in it, is no longer wanted, or is outside of pyproject's bounds.
-
-**Delivery**: the lock is not changed. **Bounds**: RESOLVE_TIMEOUT_S.
+`complete` has uv resolve pyproject.toml again, preferring the locked versions. The result differs from the lock only if
+a requirement is missing, obsolete or out of range. The lock file is not modified. The timeout is RESOLVE_TIMEOUT_S.
 """
 
 from __future__ import annotations

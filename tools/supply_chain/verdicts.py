@@ -1,4 +1,4 @@
-"""What a part of the audit says."""
+"""The result of one audit check."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""The whole flow in one process: devices, bridges, log, workers and lake, on simulated clock, network, disks and store.
+"""Simulate the whole pipeline in one process, with a simulated clock, network, disks and object store.
 
     make simulate SEEDS=1000 SEED=0
 
-`plan` draws the events of a seed, runs them and finds the fewest that fail too; `world` is what happens, `checks` what
-must hold. `devices`, `bridges` and `workers` run the product's code, `log` and `lake_store` are what it stands on;
-`fibers` lets a process be stopped or killed in the middle. `sabotages` takes the product's rules away one by one: each
-must be noticed. docs/internals/tests.md says what the world can do and how to read a trace.
+`plan` generates and runs a seed's events and shrinks failures. `world` holds the state, and `checks` holds the
+invariants. `devices`, `bridges` and `workers` run product code on the fakes in `log` and `lake_store`. `fibers` lets a
+process be paused or killed mid-operation. `sabotages` removes safety rules one at a time, and the simulation must
+detect each removal. docs/internals/tests.md lists the faults and explains how to read a trace.
 """

@@ -1,11 +1,11 @@
-"""Seeds of the simulation from the command line; `--sabotages` looks for each missing rule and prints the table.
+"""Run the pipeline simulation from the command line.
 
     python -m tests.simulation.flow --seeds 1000 --first 0
     python -m tests.simulation.flow --seed 42                one seed, with its trace
     python -m tests.simulation.flow --sabotages              writes sabotages.md beside this file
 
-**Delivery**: the status is 1 when a seed finds something, which is then told in as few events as possible.
-**Bounds**: as many seeds as asked for.
+`--sabotages` searches for a seed that detects each removed rule. If a seed finds a violation, the command prints a
+minimal list of events and exits with status 1.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Bridges: the product's service, log side and membership, without sockets, in the group that the world plays.
+"""Run the product's bridge code without sockets, in a simulated consumer group.
 
-**Delivery**: `kill` leaves requests on their way, nobody hears of them. **Bounds**: as many as the world has.
+After `kill`, a bridge's requests stay in flight, but their responses are dropped.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""What must hold, apart from what happens: held against every event, every snapshot, and the end.
+"""The invariants that are checked after every event, on every snapshot and at the end of a run.
 
-The log is folded once more by somebody who misses nothing (`oracle`), the lake's records too (`reference`). So no rule
-of the product is repeated here but what its promises say: every row accepted is in the lake once, in its device's
-order; nothing is trimmed that the log does not have durably; a snapshot's tables go together.
+`oracle` independently deduplicates the complete Kafka log, and `reference` replays the lake's records, so the checks
+need not repeat the product's logic. Every accepted row must be in the lake once, in its device's order. No batch may be
+trimmed before it is durable in Kafka. The tables of a snapshot must be consistent.
 
-**Delivery**: a broken promise is a `ViolationError`, which nothing in the product catches. **Bounds**: one run.
+A failed check raises `ViolationError`, which the product never catches.
 """
 
 from __future__ import annotations

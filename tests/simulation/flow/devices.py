@@ -1,9 +1,8 @@
-"""Devices: the product's sender, uplink and spool over a simulated disk and connection.
+"""Run the product's sender, uplink and spool on a simulated disk and connection.
 
-The spool's SQLite runs in memory. What its disk holds is the image of the last commit that was synced; whether commits
-are is asked of the connection itself (`PRAGMA synchronous`), so a spool that forgets to ask for it loses rows here.
-
-**Delivery**: `kill` keeps what was committed, `lose_power` what was synced. **Bounds**: a few small batches.
+SQLite runs in memory, and the simulated disk holds an image of the last synced commit. A commit counts as synced only
+if the connection's `PRAGMA synchronous` says so, so a spool that omits the setting loses rows. `kill` keeps what was
+committed, and `lose_power` keeps what was synced.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
-"""What can happen: each event is a function of the world and of a generator that only it draws from.
+"""The simulation's events. Those up to `wait` are normal operation, and the rest are faults.
 
-Those up to `wait` go right; all behind are faults.
-
-**Delivery**: an event left out changes no other. **Bounds**: each does a little.
+Each event has its own random generator, so removing one does not change the choices of the others.
 """
 
 from __future__ import annotations

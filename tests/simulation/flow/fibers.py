@@ -1,10 +1,8 @@
-"""Threads that run one at a time, so that a process of the simulation can be stopped in the middle of what it does.
+"""Cooperative threads that run one at a time, so that a simulated process can be paused mid-operation.
 
-A fiber runs its job until the job waits (`wait`, a sleep, a lock that another fiber has) or ends; the world decides who
-goes on. So product code that was written for threads - the worker's step and applying threads, the coordinator's
-locks - runs unchanged, in an order that the seed decides.
-
-**Delivery**: what is killed while it waits ends there with `KilledError`. **Bounds**: carriers are used again.
+A fiber runs until it finishes or blocks on `wait`, a sleep or a lock. The simulation then picks the next one. Threaded
+product code therefore runs unchanged, in an order that the seed determines. A fiber that is killed while blocked gets
+`KilledError`. The underlying threads are reused.
 """
 
 from __future__ import annotations

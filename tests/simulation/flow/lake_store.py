@@ -1,9 +1,6 @@
-"""The lake's storage: a directory whose names and files may be lost with the power, or an object store.
+"""Simulated lake storage: an object store, or a directory that may lose any unsynced change in `power_lost`.
 
-Processes reach it through the seams of `tests.simulation.lake_transaction` (storage, Delta tables), whose operations it
-answers; that package explores the lake's transaction by itself, here it is one part of the flow.
-
-**Delivery**: `power_lost` takes back any of what was not synced. **Bounds**: a few tables and files.
+Processes access it through the storage and Delta table fakes of `tests.simulation.lake_transaction`.
 """
 
 from __future__ import annotations

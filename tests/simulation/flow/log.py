@@ -1,12 +1,10 @@
-"""The log as its clients see it: topics, what is synced of them, power losses, retention; by hand, not the product's.
+"""A fake Kafka log with topics, syncing, power loss and retention. It uses none of the embedded server's code.
 
-Records are appended to the page cache first and are durable with the next sync; acks=all is answered after it, and
-readers see what is synced only. What the real log promises here is held against it by tests of its own (power loss,
-crash points, conformance); here it is the ground that bridge and worker stand on, and its two rules can be taken away
-(`Rules`).
+Appended records become durable at the next sync. Only then is acks=all answered and can consumers read them. `Rules`
+can disable either guarantee. The real server has its own power loss, crash and conformance tests.
 
-**Delivery**: `killed` keeps what was appended, `power_lost` what was synced and perhaps some more, `set_back` less.
-**Bounds**: everything that ever was durable is kept for the checks.
+`killed` keeps everything appended, `power_lost` keeps at least what was synced, and `set_back` loses synced records
+too. Every record that was ever durable is remembered for the checks.
 """
 
 from __future__ import annotations

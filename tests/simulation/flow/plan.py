@@ -1,9 +1,8 @@
-"""A run: the seed's events, what they found, and the fewest of them that find it too.
+"""Generate a seed's events, run them and shrink a failing run to as few events as possible.
 
-Which faults may happen, and how often, is drawn for each seed anew (swarm testing: a run with few kinds of faults goes
-deeper than one with all of them).
-
-**Delivery**: pure in the seed. **Bounds**: EVENTS events and SETTLE_S of simulated time a run.
+Each seed chooses its own kinds and rates of faults. This is swarm testing: a run with few kinds of faults reaches
+deeper states than one with all of them. A run is deterministic and is limited to EVENTS events and SETTLE_S of
+simulated time.
 """
 
 from __future__ import annotations

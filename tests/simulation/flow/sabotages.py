@@ -1,8 +1,8 @@
-"""The rules of the flow, each taken out of the product's code in turn, so that the simulation has to notice.
+"""Mutations that each remove one safety rule from the pipeline. The simulation must detect every one.
 
-A sabotage is a replacement of text in the product's source, as in `tests.simulation.lake_transaction.sabotages`: when
-the code changes, one that does not fit any more is an error and not a rule that nobody tests. Where what is taken away
-is no text of the product (what the log promises), it is an attribute of the world.
+A sabotage replaces text in the product's source, as in `tests.simulation.lake_transaction.sabotages`. If the text no
+longer matches, that is an error, so no rule silently goes untested. Guarantees of the fake Kafka log are disabled
+through an attribute of the simulation instead.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The table of sabotages in sabotages.md: written by a command, held against the code by a test.
-
-**Delivery**: the whole page is written anew. **Bounds**: SEEDS_MAX seeds for each sabotage.
-"""
+"""Generate the table in sabotages.md, trying up to SEEDS_MAX seeds per sabotage. A test checks that it is current."""
 
 from __future__ import annotations
 

@@ -1,10 +1,8 @@
-"""Workers: the product's service on an event loop of simulated time, its landing and its lake over the simulated store.
+"""Run the product's worker and lake code on a simulated event loop and simulated storage.
 
-The step thread and the applying thread are fibers, so a worker is stopped or killed between any two of its operations.
-In place of Arrow a step's rows are lists: `run_step` here is the product's fold and decoding, and then identities and
-values instead of columns; `stage` here writes them as JSON. What the two replace is tested with real tables elsewhere.
-
-**Delivery**: `kill` ends both fibers where they wait. **Bounds**: one event loop a worker, never closed.
+The step thread and the applier thread are fibers, so a worker can be paused or killed between any two operations. Rows
+are lists instead of Arrow tables: `run_step` uses the real deduplication and decoding, and `stage` writes JSON. Other
+tests cover the Arrow code. Each worker has one event loop, which is never closed.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
-"""The world: devices, broker, bridges, log, workers, store and readers, and the events that move or hurt them.
+"""The state of the simulation: devices, broker, two bridges, Kafka log, two workers, storage and readers.
 
-An event is a name and a number; the number seeds what the event chooses, so that leaving one event out leaves the
-others what they are. Everything else that is random belongs to a process and comes from the run's seed.
-
-**Delivery**: the same events give the same trace. **Bounds**: DEVICES devices, a few clones, two bridges, two
-workers, PARTITIONS partitions.
+An event is a name and a number that seeds its choices, so removing one event does not change the others. All other
+randomness comes from the run's seed. The same events always give the same trace.
 """
 
 from __future__ import annotations

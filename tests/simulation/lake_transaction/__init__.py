@@ -1,10 +1,11 @@
-"""The lake's transaction as a model: the product's code over simulated storage, every step of it a choice.
+"""A model checker for lake transactions. It runs the product's code on simulated storage and controls every step.
 
-`operations` is what a process may ask of the world, `world` answers it and checks what must always hold, `storage` and
-`delta_table` are the seams that the product's code is run against, `processes` are the writers, appliers, cleaners and
-readers, `setups` put them together, `explore` runs all schedules or seeded ones, `sabotages` takes rules away.
+`operations` defines the requests that a process can make. `world` executes them and checks the invariants. `storage`
+and `delta_table` are the fakes that the product's code calls. `processes` defines writers, appliers, cleaners and
+readers, and `setups` combines them. `explore` runs exhaustive or seeded schedules, and `sabotages` removes safety
+rules.
 
-Nothing of the product is copied here: `TransactionLog`, `Coordinator`, `DeltaLog`, `LogState`, records, checkpoints and
-orphans are the real ones. A process is run from its beginning against the answers that it got so far, until it asks
-for something new; that makes its state a list of answers, which can be kept, compared and gone back to.
+The transaction log, coordinator, Delta log, checkpoint and orphan code is the product's own. A process is replayed from
+its start against the results it has received until it makes a new request. Its state is therefore a list of results,
+which can be stored, compared and restored.
 """

@@ -1,8 +1,9 @@
-"""What must hold in every state: no decided transaction lost, applied twice, torn or early; nothing undecided visible.
+"""Invariants of every state: no committed transaction is lost, repeated, partial or early, and no other is visible.
 
-A transaction's rows have names. What a table shows at a version is the list of the rows in its live files, and what it
-should show at a published transaction follows from the decisions up to it. So the rules of the log's state are not
-repeated here: whatever they are, a row must not be there twice, and a file that is named must exist."""
+Every row has a unique name. A table's contents are the rows in its live files, and its expected contents follow from
+the commits up to the published transaction. The checks therefore need not repeat the transaction log's logic: no row
+may appear twice, and every referenced file must exist.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""deltalake's `DeltaTable` as far as `lake.tables.delta.DeltaLog` uses it, over the world's versions of a table.
+"""A fake of the parts of deltalake's `DeltaTable` that `lake.tables.delta` uses.
 
-What it keeps to is held against the real library by `test_delta_table.py`: a handle stays at the version that it
-loaded, its own commits included, until it is told to update; a commit is refused when since that version somebody
-committed with the same application, changed the columns or properties, or removed a file that it removes too; the rest
-is committed on top; the application's number itself is not looked at; an empty file is a version without changes,
-unless it is the first; a version that is missing in between makes the table unreadable, but for older versions.
+`test_delta_table.py` checks the following behaviour against the real library. A handle stays at the version it loaded
+until it is updated, even after its own commits. A commit is rejected if a newer version has the same application ID,
+changes the columns or properties, or removes one of the same files. Other commits succeed, and the application's
+version number is not checked. An empty log file is a version without changes, unless it is the first. A missing version
+makes all later versions unreadable.
 """
 
 from __future__ import annotations

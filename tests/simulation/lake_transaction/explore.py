@@ -1,10 +1,10 @@
-"""Running a setup: all schedules of it, or seeded ones, and what led to a violation as a list of steps.
+"""Run a setup under exhaustive or seeded schedules, and report the steps that lead to a violation.
 
-A state of the model is the world's and, for each process, the node of what it has been answered (`members`).
+A model state consists of the storage state and each process's results so far (see `members`).
 
-In `exhaustive` a process that is killed needs no step of its own: it is one that is never chosen again. In every state
-that differs in what is stored, all are killed and somebody new rolls forward, after each way to lose what is not synced
-where the setup has power losses.
+`exhaustive` needs no kill step, because a killed process is one that is never scheduled again. For every distinct
+storage state, it kills all processes and lets a new one recover. If the setup has power losses, it does so for every
+way of losing unsynced data.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The processes of a model while it runs: what each has been answered, and how it goes on.
+"""Track the state of each running model process.
 
-A process's state is the list of the answers it got; `Node` is that list as a path in a tree, so that equal lists are
-one object and the next operation after each is found out once. `Member` can go on from any node; `Living` only from its
-last, in a thread that waits there, which for long schedules is faster.
+A process's state is the list of results that it has received. `Node` stores these lists as paths in a tree, so equal
+lists are one object and the next operation is computed once. `Member` can resume from any node. `Living` waits in a
+thread and resumes only from its latest node, which is faster for long schedules.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a process asks of the world: one operation is one step, and between any two another process may act."""
+"""The requests that a model process can make. Each is one atomic step, and other processes may run between any two."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""The processes of the model: what a worker, a user, a compactor, an applier, a cleaner and a reader do with a lake.
+"""The model's processes. Each is a function that calls the lake's code as the real callers do.
 
-Each is a function that calls the product's code as the product's callers do: `writer` does what a worker does with a
-partition (`stream_jobs.worker`), `user` what `Lake.commit` is used for without a chain, `applier` what `Lake.apply`
-does in turn, `reader` what `Lake.snapshot` and `Snapshot.files` do. `cleaner` and `compactor` follow sections 6 and 7
-of docs/internals/transaction-log.md.
+`writer` acts like a worker with one partition (`stream_jobs.worker`). `user` calls `Lake.commit` without a commit
+chain. `applier` follows `Lake.apply`, and `reader` follows `Lake.snapshot` and `Snapshot.files`. `cleaner` and
+`compactor` follow sections 6 and 7 of docs/internals/transaction-log.md.
 """
 
 from __future__ import annotations

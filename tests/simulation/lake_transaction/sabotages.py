@@ -1,7 +1,7 @@
-"""The rules of docs/internals/transaction-log.md, each taken out of the code in turn: the model must notice.
+"""Mutations that each remove one rule of docs/internals/transaction-log.md. The model checker must detect every one.
 
-A sabotage is a replacement of text in the source of one or more functions. The text must be there exactly once: when
-the code changes, a sabotage that does not fit any more is an error and not a rule that nobody tests.
+A sabotage replaces text in the source of one or more functions. The text must occur exactly once, so a code change
+cannot silently leave a rule untested.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Who takes part in which world: small setups for all schedules, large ones for seeded schedules."""
+"""Combinations of processes and storage: small ones for exhaustive search and large ones for seeded schedules."""
 
 from __future__ import annotations
 

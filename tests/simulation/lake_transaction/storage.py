@@ -1,7 +1,7 @@
-"""Storage as a process of the model sees it: each verb of `lake.stores.storage.Storage` is one or two operations.
+"""A fake `lake.stores.storage.Storage` whose methods each take one or two model steps.
 
-`create` follows `DirectoryStorage.create` in a directory (link, then sync of the folder) and a conditional put in an
-object store. The temporary file is left out: nobody reads it.
+In a directory, `create` links the file and then syncs the directory, like `DirectoryStorage.create`. In an object store
+it is a conditional put. The temporary file is not modelled, because nothing reads it.
 """
 
 from __future__ import annotations

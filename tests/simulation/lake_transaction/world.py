@@ -1,9 +1,8 @@
-"""The storage and the tables that the processes of the model share, and what becomes of it all in a power loss.
+"""The storage and tables that the model's processes share, and the effect of power loss on them.
 
-What a name needs to survive a power loss is kept apart from what is visible: a linked or unlinked name is volatile
-until its folder is synced, and a commit of a Delta log may be cut short until its file is. Beside the storage the world
-keeps what really happened - the records that are the log, cleaned away or not - and holds everything against it
-(`checks`).
+Visibility and durability are tracked separately. A link or unlink may be undone until its directory is synced, and a
+Delta commit may be truncated until its file is synced. The full history of transaction records, including deleted ones,
+is kept for `checks`.
 """
 
 from __future__ import annotations
