@@ -1,13 +1,13 @@
-"""Alarms: what judging readings costs, and how soon a webhook hears of one.
+"""Measure the cost of evaluating alarm rules and the latency of webhook notifications.
 
     python benchmarks/alarms.py [--rules 1000] [--devices 10000] [--readings 1000000] [--seconds 60]
     python benchmarks/alarms.py --quick
 
-First a lake with readings of many devices is judged by many rules, of which each watches a tenth of the devices; which
-alarms a device has is worked out with its first reading. Then `edgewater up` runs with a function whose values come and
-go, and a server here notes when it hears of each: the time since the reading.
+The first part evaluates many rules over a lake with many devices. Each rule covers a tenth of the devices, and a
+device's rules are resolved at its first reading. The second part runs `edgewater up` with a function that raises and
+clears alarms, and measures the time from reading to webhook.
 
-**Delivery**: exits 1 when an alarm is missing or comes twice. **Bounds**: one process, one stack.
+The exit status is 1 if an alarm is missing or duplicated.
 """
 
 from __future__ import annotations

@@ -1,12 +1,10 @@
-"""The alternative of mapping.py: each MQTT message becomes one record as it is, acknowledged when the log has it.
+"""The baseline for mapping.py: copy each MQTT message unchanged into one Kafka record, at least once.
 
     python benchmarks/bare_mapping.py gmqtt|paho PORT SERVERS LOG_TOPIC MESSAGES
 
-confluent-kafka appends; PUBACK leaves from its delivery report. Nothing is decoded, collected or numbered, no message
-is refused, and each record has the overhead of one. gmqtt has no public way to acknowledge later: one of its private
-methods is replaced, as somebody would have to. Tells `ready` on standard output, and `done` when all were acknowledged.
-
-**Delivery**: at least once, as far as the broker's session goes. **Bounds**: TIMEOUT_S.
+confluent-kafka produces the record, and its delivery report triggers the PUBACK. Nothing is decoded, batched, numbered
+or rejected. gmqtt has no public API for delayed acknowledgement, so one private method is replaced. The process prints
+`ready`, and then `done` when all messages are acknowledged. It times out after TIMEOUT_S.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The alternative of end_to_end.py: paho to paho to Parquet, without a single promise. It starts two of these.
+"""The baseline for end_to_end.py: a paho publisher and a paho subscriber that writes Parquet.
 
-**Delivery**: none: what a kill interrupts is lost. **Bounds**: `seconds`.
+end_to_end.py starts one process for each. There is no delivery guarantee, so a kill loses data in flight.
 """
 
 from __future__ import annotations

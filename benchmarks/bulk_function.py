@@ -1,8 +1,7 @@
-"""A device function for the benchmarks: BULK_RATE readings a second in batches of BULK_ROWS, 8 names, a random walk.
+"""An edge function for benchmarks that produces BULK_RATE readings per second, as a random walk over 8 names.
 
-A call makes one batch: the columns of a call are a batch as they are, whatever the agent's `batch_rows`.
-
-**Delivery**: none of its own. **Bounds**: as fast as the agent accepts; what the timer missed is not made up.
+Each call returns one batch of BULK_ROWS rows, regardless of the agent's `batch_rows`. Missed timer ticks are not made
+up.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
-"""The whole cloud side for a benchmark: broker, log, bridge and worker, each a process, embedded or real.
+"""Start the broker, Kafka server, bridge and worker for a benchmark, each as one process on loopback.
 
-    with chain("real", folder) as running:      # Mosquitto and Apache Kafka; or "embedded"
-        running.pids()                          # part -> head of its processes
-        running.landed("readings")              # rows that a query sees
-
-**Delivery**: everything is ended with the `with` block. **Bounds**: loopback, one process a part.
+with chain("real", folder) as running:      # Mosquitto and Apache Kafka; or "embedded"
+    running.pids()                          # part -> head of its processes
+    running.landed("readings")              # rows that a query sees
 """
 
 from __future__ import annotations

@@ -1,17 +1,19 @@
-"""The console before a large fleet: how long its answers take with several viewers, and what its server takes.
+"""Measure the console's response times and resource use with a large fleet and several viewers.
 
     python benchmarks/console.py [--readings 100000000] [--devices 10000] [--viewers 5] [--seconds 60] [--dir DIR]
     python benchmarks/console.py --landing 20 [--readings 10000000] [--dir DIR]
     python benchmarks/console.py --quick
 
-The lake is that of `fleet.py`. Each viewer asks what pages ask, one thing after the other, each time of another device,
-and looks at it for PAUSE_S. The year is an old device's, of two readings a minute. "CPU ms" is what the server takes
-for such an answer when nobody else asks, on a busy machine, too. With Chromium, the first paint is measured. `--dir`
-keeps the lake for the next run. `--landing` runs `edgewater up` on that lake instead, with a device that sends as much
-as is taken, and counts the rows that land in so many seconds without viewers and with them, TURNS times in turns.
+The lake comes from `fleet.py`, and `--dir` keeps it for the next run. Each viewer sends the pages' requests in
+sequence, each time for another device, and pauses for PAUSE_S. The one-year chart shows a device with two readings per
+minute. "CPU ms" is the server's CPU time for a response without concurrent requests. If Chromium is installed, the
+first paint is measured too.
 
-**Delivery**: exits 1 when an answer is an error, or a chart has not the readings that were written. **Bounds**: half a
-GB of disk; some minutes for the lake, then `--seconds`.
+`--landing` instead runs `edgewater up` with a device that sends at full speed. It counts the rows written in the given
+number of seconds with and without viewers, alternating TURNS times.
+
+The exit status is 1 if a request fails or a chart lacks the written readings. The run needs 0.5 GB of disk and a few
+minutes to build the lake.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
-"""What the device pays: memory, CPU at 10 readings a second, bytes on the wire a reading, encoding speed.
+"""Measure the agent's memory, CPU use at 10 readings per second, bytes per reading and encoding speed.
 
     python benchmarks/device.py [--seconds 60]
 
-The alternative beside the wire format is JSON, one object a reading, as most devices send it.
-
-**Delivery**: none of its own. **Bounds**: loopback only; this machine is not an ARM board, and says nothing about one.
+The baseline for the wire format is one JSON object per reading. The results come from this machine over loopback and
+say nothing about an ARM board.
 """
 
 from __future__ import annotations

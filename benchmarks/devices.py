@@ -1,17 +1,16 @@
-"""Many simulated devices, one batch of 10 rows every 10 s each: what a device costs each part, and how soon it knows.
+"""Measure the cost per device and the acknowledgement latency with many devices that each send 10 rows every 10 s.
 
     python benchmarks/devices.py [--devices 1000 10000] [--embedded-devices 1000] [--batches 3] [--interval-s 10]
     python benchmarks/devices.py --quick
 
-For each kind of stack and number of devices, on a fresh stack: all devices connect and say hello at once (seconds until
-the last is answered); then each makes its batches, beginning at a random moment of the interval. Printed for broker,
-log, bridge and worker: memory a device (how much its PSS grew over the whole), CPU a device and of all (percent of a
-core); and the time from a batch made to its acknowledged seq. The devices speak the whole protocol
-(simulated_devices.py) in two processes of their own, which share the processors with the rest.
+Each combination of stack and device count uses a fresh stack. All devices connect and send hello at once, and the time
+to the last reply is measured. Each then sends its batches, starting at a random point of the interval. The output shows
+PSS growth per device and CPU use for the broker, Kafka server, bridge and worker, and the time from creating a batch to
+its acknowledgement. The devices (simulated_devices.py) run in two processes on the same CPUs.
 
-**Delivery**: exits 1 when the lake does not hold each row of each device exactly once with its value, or a device was
-not told so. Where a stack does not get all devices connected in time, says how many, and goes on to the next.
-**Bounds**: loopback; `--connect-s` to connect and `--drain-s` to be told; one file descriptor a device in the broker.
+The exit status is 1 unless every row is in the lake exactly once with its value and was acknowledged. If not all
+devices connect within `--connect-s`, the benchmark reports how many did and continues with the next stack.
+Acknowledgements must arrive within `--drain-s`. The broker needs one file descriptor per device.
 """
 
 from __future__ import annotations

@@ -1,16 +1,15 @@
-"""End to end, batches of 1000: one agent -> rows that a query sees, on the embedded stack and on Mosquitto + Kafka.
+"""Measure throughput from one agent to queryable rows, in batches of 1000, on the embedded stack and on Mosquitto with
+Kafka.
 
     python benchmarks/end_to_end.py [--runs 3] [--seconds 10] [--kinds embedded real] [--freshness-rate 100000]
     python benchmarks/end_to_end.py --quick
 
-In each run, one after the other on the same processors: each stack takes as much as it can; so does the alternative,
-the same readings by paho over the embedded broker straight into Parquet, with no spool, log, dedup state, transaction
-or sync. Then, once for each stack, the limits of its parts alone - broker (QoS 1 in and out), log (appends of the
-bridge's producer, acks=all), worker (decode, dedup state, Parquet, decide) - with messages of the same size; and the
-freshness at a steady rate. Prints medians, ratios, CPU seconds per million readings and largest memory of each process.
+Each run saturates each stack in turn, and then the baseline: paho over the embedded broker straight into Parquet,
+without spool, Kafka, deduplication, transactions or syncs. The broker (QoS 1), Kafka server (acks=all) and worker are
+then measured separately with messages of the same size, followed by data freshness at a steady rate. The output shows
+medians, ratios, CPU seconds per million readings and each process's peak memory. All traffic is on loopback.
 
-**Delivery**: exits 1 when the lake does not hold exactly what the spool accepted: each batch of each epoch, with each
-of its rows once. **Bounds**: loopback only.
+The exit status is 1 unless the lake holds every row that the spool accepted exactly once.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""What the spool writes to flash in a day at 10 readings/s, for a few settings, and how often it syncs.
+"""Measure the spool's daily flash writes and syncs at 10 readings per second, for several settings.
 
     python benchmarks/flash_writes.py [--quick]
 
-The agent's own sender and spool run in a simulated time, as fast as the disk takes it, with a bridge that answers after
-50 ms; so the write-ahead log is copied back as often as in real hours. As root the spool lies on an ext4 file
-system of its own in a loop device, whose counters include the file system's journal; otherwise the kernel's count of
-what the process wrote is taken, which does not.
+The real sender and spool run in simulated time with a bridge that replies after 50 ms, so the write-ahead log is
+checkpointed as often as in real use. As root, the spool is on a 64 MiB ext4 loop device whose counters include the
+journal. Otherwise the process's write counter is used, which excludes the journal. Every accepted batch is checked to
+be in the spool or acknowledged.
 
-**Delivery**: each batch that was accepted is counted again in the spool or below its acknowledged seq. **Bounds**: an
-image of 64 MiB. No SD card was measured: inside a card a small write costs a whole erase block now and then.
+No SD card was measured. Inside a card, a small write sometimes costs a whole erase block.
 """
 
 from __future__ import annotations

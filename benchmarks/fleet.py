@@ -1,10 +1,8 @@
-"""The lake of a large fleet, for benchmarks: made once, in a folder, by the lake's own writer.
+"""Generate the lake of a large fleet for benchmarks, using the lake's own writer.
 
-Each device has a reading every INTERVAL_S, all devices over the same time. OLD of them have two readings a minute of
-the year before, too, as the devices have that were there first. Transactions are large, so that there are few files,
-each sorted by device, as maintenance leaves them.
-
-**Bounds**: memory for ROWS_AT_ONCE readings and their aggregates.
+Every device has one reading per INTERVAL_S over the same period. OLD of them also have two readings per minute for the
+previous year. Large transactions give a few files sorted by device, as after compaction. ROWS_AT_ONCE readings and
+their aggregates are in memory at a time.
 """
 
 from __future__ import annotations

@@ -1,17 +1,16 @@
-"""What functions cost on a device: memory, start, calls and HTTP, each beside what one would use instead.
+"""Measure the memory, startup time, call rate and HTTP throughput of edge functions, each against a baseline.
 
     python benchmarks/functions.py [--rounds 5] [--seconds 2]
 
-1. Memory of 1, 10 and 20 function processes, started afresh and forked by the warm parent (PSS, and private of one).
-2. Milliseconds from the request for a process to its function's first word (Loaded), likewise.
-3. Calls a second of one function that returns a mapping, with the CPU it takes.
-4. Requests a second of examples/hello_flask.py: by the agent, by waitress alone, by Flask's own development server;
-   GET / on 1 and on 16 connections that stay open; with the processor time that the serving process takes a request,
-   which says more than the rate where other things run on the same processors.
+Memory (PSS and private) is measured for 1, 10 and 20 function processes, both freshly started and forked from the
+preloaded parent. Startup is the time from requesting a process to its Loaded message. The call rate is that of one
+function that returns a mapping.
 
-Medians of the rounds; the alternatives take turns, so that a slow minute is everybody's.
+HTTP throughput is measured for GET / of examples/hello_flask.py on 1 and 16 persistent connections, served by the
+agent, by waitress and by Flask's development server. Client and server share the CPUs, so CPU time per request is more
+reliable than the rate.
 
-**Delivery**: none of its own. **Bounds**: loopback only; client and server share this machine's processors.
+The results are medians. The alternatives run in turns, so that background load affects them equally.
 """
 
 from __future__ import annotations

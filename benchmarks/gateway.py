@@ -1,9 +1,9 @@
-"""Calls through the gateway and Mosquitto to the Flask example on an agent, beside HTTP straight to it; then the
-strategies, on eight simulated devices of which one takes 0.3 s and one fails.
+"""Compare calls through the gateway and Mosquitto with direct HTTP calls to the Flask example on an agent.
 
     python benchmarks/gateway.py [--seconds 3]
 
-**Delivery**: exits 1 when the example's answer is not its own.
+The routing strategies are then measured on eight simulated devices, of which one takes 0.3 s and one fails. The exit
+status is 1 if the example's response is wrong.
 """
 
 from __future__ import annotations

@@ -1,15 +1,14 @@
-"""What the guarantee costs: the whole way with it, beside the same processes with parts of it taken out.
+"""Measure the cost of the delivery guarantee by comparing the pipeline with versions that lack parts of it.
 
     python benchmarks/guarantee.py [--runs 5] [--seconds 10] [--kind embedded]
     python benchmarks/guarantee.py --quick
 
-One agent makes batches of 1000 readings as fast as it is taken; the same broker, log, bridge and worker carry them to
-the readings table. Taken out, alone and together (see `without.py`): the syncs of spool, log and lake; the acknowledged
-seq, so that the spool is freed on the broker's PUBACK; the transaction, so that each table's Delta log is appended to
-by itself. Runs alternate. Prints medians of readings/s from table to table, CPU seconds a million readings, seconds
-from a reading's measurement to its table's commit at a steady rate, and ratios to the whole guarantee.
+One agent sends batches of 1000 readings at full speed over loopback. Syncs, end-to-end acknowledgements and lake
+transactions are removed separately and together (see `without.py`), in alternating runs. The output shows the median
+readings per second, CPU seconds per million readings, latency from measurement to commit at a steady rate, and ratios
+to the full guarantee.
 
-**Delivery**: exits 1 when a run with the guarantee does not have each accepted row once. **Bounds**: loopback only.
+The exit status is 1 if a run with the full guarantee does not store each accepted row exactly once.
 """
 
 from __future__ import annotations

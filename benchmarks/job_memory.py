@@ -1,14 +1,15 @@
-"""Steps with a memory: rows a second, what storing a change costs, and a start after a kill, by the number of keys.
+"""Measure stateful job steps by number of keys: rows per second, the cost of saving state and restart time after a
+kill.
 
     python benchmarks/job_memory.py [--keys 100000 1000000]
     python benchmarks/job_memory.py --quick
 
-Each of 1,000 devices has so many readings that there are as many keys. Beside the step stand a plain loop that calls
-the same function, and a query of minutes' means over the same rows. Then those means with `stored=True`, of ten times
-as many rows: computed at first, corrected for a late row, and read, beside the same query asked anew. Last, what a
-further job of each kind adds to the memory of `edgewater up`: what its process shares with no other.
+The keys are spread over 1,000 devices. The baselines are a plain loop over the same function and a query of per-minute
+means. That query is then run with `stored=True` on ten times as many rows, measuring the first computation, a
+correction for a late row and a read. The last part measures the private memory that one more job of each kind adds to
+`edgewater up`.
 
-**Delivery**: exits 1 when a key has not remembered its rows. **Bounds**: 2 GB of memory.
+The exit status is 1 if a key's state is wrong. The run needs 2 GB of memory.
 """
 
 from __future__ import annotations

@@ -1,16 +1,18 @@
-"""The mean of each device and minute over one-reading JSON messages in a Kafka topic, beside other stream processors.
+"""Compare Edgewater with other stream processors at computing per-device, per-minute means of JSON messages in Kafka.
 
     python benchmarks/jobs.py [--messages 1000000] [--runs 3] [--peers PYTHON]
     python benchmarks/jobs.py --quick
 
-The topic has 4 partitions in Edgewater's log and messages of 1,000 devices. Each program reads it from its first
-record; the time is that from its start to the last mean. Edgewater's mapping and worker write readings and means to the
-lake, each message once; the others count what they have, and write nothing. `--peers` is a Python that has quixstreams,
-bytewax and pathway (`python -m venv peers; peers/bin/pip install quixstreams bytewax pathway
-opentelemetry-sdk==1.38.0`); without it there are none.
+The topic has 4 partitions on the embedded Kafka server, with single-reading messages from 1,000 devices. Each program
+reads it from the beginning and is timed from its start to the last mean. Edgewater writes the readings and means to the
+lake exactly once. The others only count and write nothing.
 
-**Delivery**: exits 1 when Edgewater's means are not those of all messages, or a peer did not count them all.
-**Bounds**: TIMEOUT_S a run.
+`--peers` names a Python interpreter with the other processors. Without it, only Edgewater runs. To create one:
+
+    python -m venv peers
+    peers/bin/pip install quixstreams bytewax pathway opentelemetry-sdk==1.38.0
+
+The exit status is 1 if Edgewater's means are wrong or a peer misses messages. A run times out after TIMEOUT_S.
 """
 
 from __future__ import annotations

@@ -1,13 +1,10 @@
-"""One of the processes that `lake.py` starts: it lands readings in one way, and says what that took.
+"""A subprocess of `lake_speed.py` that writes readings with one method and reports the cost.
 
     python benchmarks/lake_landing.py KIND FOLDER ROWS PARTS
 
-KIND is one of `KINDS`. The readings are made first, in memory, with device and name as dictionaries. Then they are
-landed in PARTS equal parts, one transaction each where there are transactions; then they are counted and summed by a
-reader. It prints one line of JSON: seconds and CPU seconds of landing, by how many MB the peak of memory is above what
-the readings took, bytes on the disk, whether the rows are right.
-
-**Delivery**: with every way, what it keeps is what that way keeps; see `lake.py`. **Bounds**: memory for the readings.
+KIND is one of `KINDS`. The readings are generated in memory, with dictionary-encoded device and name. They are written
+in PARTS equal parts, one transaction each where the method has transactions, and then counted and summed. The output is
+one JSON line with wall and CPU seconds, additional peak memory in MB, bytes on disk and whether the rows are correct.
 """
 
 from __future__ import annotations

@@ -1,21 +1,18 @@
-"""Many small transactions with upkeep beside them: do commits, queries and opening stay as fast as at the beginning?
+"""Check whether commits, queries and opening a lake stay fast over many small transactions with maintenance running.
 
     python benchmarks/lake_soak.py [--transactions 20000] [--rows 20] [--minutes 20] [--without] [--kept-s 60]
     python benchmarks/lake_soak.py --quick
 
-One writer appends readings and their aggregates, one transaction after the other; the thread of the worker does upkeep
-with its default share. Each tenth commit is followed by one into a young lake, made anew each tenth of the run, so that
-what the machine does at the time can be told from what the lake has become.
+One writer appends readings and aggregates while the worker's maintenance thread runs with its default time share. Every
+tenth commit is followed by a commit to a young control lake, which separates machine noise from the lake's ageing.
+`--without` disables maintenance. Snapshots are retained for only `--kept-s`, so that they expire during the run.
 
-Ten times in the run, a line: commit p50 and p99 of that tenth (milliseconds), CPU milliseconds a commit without the
-upkeep's thread, p50 and CPU of the young lake's commits, operations on the lake's storage a commit (without those of
-deltalake, whose log is a column of its own), live files and files on the disk, files of the Delta log
-and of the lake's log, time of two queries and of opening the lake. Then the ratios of the last tenth to the second (the
-first warms up), as they are and beside the young lake's. `--without` does no upkeep, to compare. Snapshots are kept for
-`--kept-s`, so that what an hour does to a lake happens in the run: at a transaction a second an hour has 3,600.
+The run has ten phases, each with a new control lake and limited to a tenth of `--minutes`. Each phase prints commit p50
+and p99, CPU per commit without maintenance, the control lake's figures, storage operations per commit without
+deltalake's, file counts, and the times of two queries and of opening the lake. The summary compares the last phase with
+the second, because the first is a warm-up.
 
-**Delivery**: exits 1 when the lake does not hold exactly what was committed. **Bounds**: a tenth ends after a tenth of
---minutes too, so that a slow machine shows all ten, of fewer transactions; a temporary directory.
+The exit status is 1 unless the lake holds exactly what was committed.
 """
 
 from __future__ import annotations

@@ -1,23 +1,21 @@
-"""The lake beside plain pyarrow, deltalake, pyiceberg and duckdb, in one run: landing, small transactions, rest.
+"""Compare the lake with pyarrow, deltalake, pyiceberg and DuckDB on bulk writes, small transactions and idle cost.
 
     python benchmarks/lake_speed.py [--rows 10000000] [--runs 3] [--seconds 8] [--only landing|transactions]
     python benchmarks/lake_speed.py --quick
 
-**Landing**: rows a second of readings that are in memory, in one part and in ten; each way in a process of its own,
-the ways in turns, medians of `--runs`. In Edgewater's figures is everything that its promise takes: the check of types,
-statistics a file, the files' and the log's fsync, the decision, the Delta log, the published snapshot; in "with
-aggregates" the partial aggregates a minute too, in the same transaction. The others sync nothing. pyarrow and duckdb
-write files and no table. All use zstd; pyarrow also with the lake's encodings, which is the limit.
+Bulk writes store in-memory readings in one part and in ten. Each method runs in its own process, in turns, and the
+results are medians. Edgewater's figures include type checks, file statistics, fsyncs, the commit, the Delta log and
+publishing the snapshot. "with aggregates" adds per-minute partial aggregates to the same transaction. The others do not
+sync, and pyarrow and DuckDB write only files. All use zstd. pyarrow with the lake's encodings is the upper bound.
 
-**Transactions**: of 20 rows a table, by 1, 4 and 16 processes for `--seconds`. Edgewater's "two tables" and "one table"
-return when every reader sees them and they survive power loss; "chains" is what workers do: they return when the
-decision is durable, and a thread applies. deltalake appends to one table, and syncs nothing.
+Small transactions write 20 rows per table from 1, 4 and 16 processes. "two tables" and "one table" return when the rows
+are durable and visible to all readers. "chains" returns when the commit is durable and applies it in a thread, as
+workers do. deltalake appends to one table without syncing.
 
-**At rest**: CPU of a handle that waits, right after a transaction and later; opening a lake with the log of that run.
+Idle cost is the CPU use of a waiting handle, just after a transaction and later, and the time to open the lake.
 
-pyiceberg is measured where it is installed; if not, the command is printed.
-
-**Delivery**: exits 1 when rows that were landed are not there exactly once. **Bounds**: some 7 minutes; 3 GB of memory.
+pyiceberg is measured only if it is installed. The exit status is 1 unless every row is stored exactly once. The run
+takes about 7 minutes and 3 GB of memory.
 """
 
 from __future__ import annotations

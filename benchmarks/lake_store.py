@@ -1,17 +1,15 @@
-"""The same lake in an object store and in a directory: transactions and landing, one after the other in the same run.
+"""Compare transactions and bulk writes on an object store with those in a directory.
 
     python benchmarks/lake_store.py
     python benchmarks/lake_store.py --transactions 100 --rows 5000000
 
-The store is moto's server on this machine, in Python and in memory: each request takes it long, and nothing is far
-away, so these figures say what the code asks of a store, not how fast a store is. Beside them stands what the store
-does alone, in this run: conditional puts of a record's size, and puts of the file that landing makes.
+The store is a local moto server, which is slow per request but has no network latency. The figures therefore show how
+much the code asks of a store, not how fast a real store is. Plain conditional puts and file uploads are measured as a
+baseline.
 
-Printed: transactions a second of one writer, each of 100 readings with their aggregates, decided, applied and published
-one by one, with p50 and p99; rows a second that land in one transaction; requests a transaction; and each as a part
-of the directory's.
-
-**Delivery**: exits 1 when a place does not hold each row once. **Bounds**: memory for `--rows` readings.
+The output shows one writer's transactions per second (100 readings with aggregates, each published) with p50 and p99,
+bulk rows per second, requests per transaction, and ratios to the directory. The exit status is 1 unless each row is
+stored exactly once. All `--rows` readings are held in memory.
 """
 
 from __future__ import annotations

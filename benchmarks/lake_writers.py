@@ -1,13 +1,11 @@
-"""One of the processes that `lake.py` starts: it makes small transactions one after the other for some seconds.
+"""A subprocess of `lake_speed.py` that commits small transactions until a deadline.
 
     python benchmarks/lake_writers.py KIND PLACE NUMBER
 
-KIND is one of `KINDS`. It makes one transaction, prints "ready", and waits for a line with the time (`time.time()`) at
-which to end. Then it prints one line of JSON: milliseconds of each further transaction, which ones it gave up, CPU
-seconds and seconds.
-
-**Delivery**: a transaction that is given up is counted, and its rows are not expected. **Bounds**: ends with the first
-transaction that is done after the given time.
+KIND is one of `KINDS`. The process commits once, prints "ready" and reads the deadline, a `time.time()` value, from
+standard input. It stops after the first transaction that ends past the deadline. It then prints one JSON line with each
+transaction's milliseconds, the abandoned transactions, and CPU and wall seconds. The rows of abandoned transactions are
+not expected in the table.
 """
 
 from __future__ import annotations

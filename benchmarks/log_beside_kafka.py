@@ -1,17 +1,14 @@
-"""The embedded log beside Apache Kafka (one node): the same clients, the same records, one after the other.
+"""Compare the embedded Kafka server with one Apache Kafka node, using the same clients and records over loopback.
 
     python benchmarks/log_beside_kafka.py [--runs 3] [--records 50000] [--large 1000]
     python benchmarks/log_beside_kafka.py --quick --embedded-only
 
-For kafka-python and confluent-kafka: records of 100 B and of 64 KB appended (acks=all) and read back by rate; then one
-record a request, with 1 and 8 producers, each waiting for its answer before the next. The logs take turns run by run,
-so that a slow minute is everybody's. Printed: medians, ratios, the server's CPU seconds per million records (per
-GB for large ones), time from the command to the first answer, memory.
+kafka-python and confluent-kafka each produce (acks=all) and consume records of 100 B and 64 KB. Then 1 and 8
+synchronous producers send one record per request. The servers take turns and stay up between runs, so only the first
+run is cold. Each topic is deleted after it is read. The output shows medians, ratios, server CPU seconds per million
+records (per GB for large ones), startup time and memory.
 
-Kafka's numbers begin cold only in the first run: it stays up, as the embedded log does.
-
-**Delivery**: exits 1 when a log gives back anything but the records appended, each once and in order.
-**Bounds**: loopback; each topic is deleted when it was read.
+The exit status is 1 unless each server returns exactly the produced records, in order.
 """
 
 from __future__ import annotations

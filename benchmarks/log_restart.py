@@ -1,14 +1,13 @@
-"""How long the embedded log takes to start after kill -9, by the size of what it holds.
+"""Measure how long the embedded Kafka server takes to start after SIGKILL, by amount of stored data.
 
     python benchmarks/log_restart.py                        # 0.1, 1 and 10 GB, 8 partitions
     python benchmarks/log_restart.py --gb 0.2 2 --partitions 64
 
-A process appends through the real store, with its syncs and upkeep, until the size is reached, and is killed while it
-appends. The pages of the log's files are dropped from the page cache, as far as they are on the disk, so the start is
-cold for them (`--warm` leaves them). Printed are: seconds until the log listens (Python's own start is not in it),
-bytes that had to be scanned, the process's largest memory, and how many segments there are.
+A process appends through the real store until it reaches the size and is killed mid-append. The files are evicted from
+the page cache unless `--warm` is given. The output shows the seconds until the server listens (without Python's
+startup), bytes scanned, peak memory and the number of segments.
 
-**Delivery**: fails when the log does not hold what was synced before the kill. **Bounds**: `--gb` of disk in `--dir`.
+The benchmark fails if synced records are missing. It needs `--gb` of disk space in `--dir`.
 """
 
 from __future__ import annotations

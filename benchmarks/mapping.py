@@ -1,17 +1,15 @@
-"""Foreign devices: one-reading JSON messages of many devices through the mapping process into the log.
+"""Measure the mapping process on single-reading JSON messages from many third-party devices.
 
     python benchmarks/mapping.py                       # Mosquitto where installed, else the embedded broker
     python benchmarks/mapping.py --broker embedded --messages 20000 --devices 100
     python benchmarks/mapping.py --gmqtt DIRECTORY     # where `pip install --target DIRECTORY gmqtt` put it
 
-In each run, over the same broker and embedded log: the mapping process; and as the alternative what a bridge without
-rows would do, each message one record, acknowledged from confluent-kafka's delivery report, received by paho and (with
---gmqtt) by gmqtt. Printed, medians: messages a second from the first publish until all are durable and acknowledged;
-CPU microseconds a message of the process, the broker and the log; the process's largest memory; and the rate of
-decoding alone in this process.
+The baseline copies each message into one Kafka record (bare_mapping.py), using paho and, with `--gmqtt`, gmqtt. The
+output shows medians of messages per second until all are durable and acknowledged, CPU microseconds per message for
+each process, peak memory and the rate of decoding alone.
 
-**Delivery**: exits 1 when the log does not hold each value published exactly once. **Bounds**: `--window` publishes in
-flight; 120 s a run.
+The exit status is 1 unless Kafka holds each published value exactly once. At most `--window` publishes are in flight,
+and a run times out after 120 s.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""What the benchmarks share: CPU seconds and memory of processes from /proc, percentiles, and rows to paste.
-
-**Delivery**: reads only. **Bounds**: Linux.
-"""
+"""Shared benchmark helpers: CPU time and memory from /proc (Linux only), percentiles and table formatting."""
 
 from __future__ import annotations
 

@@ -1,14 +1,12 @@
-"""Pass-through of an MQTT broker: one publisher, one subscriber, QoS 1 both ways, and where the broker's CPU goes.
+"""Measure an MQTT broker's throughput and CPU use with one publisher and one subscriber at QoS 1.
 
     python benchmarks/mqtt_broker.py                      # the embedded broker, 8 and 17 KB, 3 runs of 4 s
     python benchmarks/mqtt_broker.py --broker mosquitto
     python benchmarks/mqtt_broker.py --port 1883 --pid 4711 --sizes 200
 
-Clients speak MQTT 3.1.1 over plain sockets, so that their own cost stays small. Printed are medians of the runs:
-messages a second that arrived, the broker's CPU microseconds for each, its largest memory, and the round trip at
-concurrency 1.
-
-**Delivery**: fails when fewer messages arrive than were sent. **Bounds**: at most `--window` messages in flight.
+The clients speak MQTT 3.1.1 over raw sockets to keep their own cost low. The output shows medians of messages per
+second, broker CPU microseconds per message, peak memory and round-trip time at concurrency 1. At most `--window`
+messages are in flight. The benchmark fails if a message is lost.
 """
 
 from __future__ import annotations

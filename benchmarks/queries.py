@@ -1,14 +1,13 @@
-"""What people ask a lake of 20 million readings, beside DuckDB on the same Parquet files.
+"""Compare typical queries over 20 million readings with DuckDB on the same Parquet files.
 
     python benchmarks/queries.py [--readings 20000000] [--runs 15] [--dir DIR]
     python benchmarks/queries.py --quick
 
-Both have their connection from question to question, as a program or the console has; each question is asked in turns,
-Edgewater first, then DuckDB, and the ratio is that of neighbours. Edgewater's answers are of the newest snapshot, which
-is looked for each time. "After a commit" is the first question over a new snapshot. `--dir` keeps the lake for the next
-run.
+Both keep their connection open. Each query runs on Edgewater and then on DuckDB, and ratios are taken between these
+adjacent runs. Edgewater looks up the newest snapshot every time. "After a commit" is the first query on a new snapshot.
+`--dir` keeps the lake for the next run.
 
-**Delivery**: exits 1 when the two answer differently. **Bounds**: half a GB of disk.
+The exit status is 1 if the results differ. The run needs 0.5 GB of disk.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
-"""What `edgewater up` writes to the disk and takes of the machine while little happens.
+"""Measure the disk writes, CPU use and memory of `edgewater up` under light load.
 
     python benchmarks/quiet.py [--rates 0 10 1000] [--seconds 300] [--after 1100]
     python benchmarks/quiet.py --quick
 
-One function gives so many readings a second (0: it is called, and has none). Everything lies on an ext4 file system of
-its own in a loop device, whose counters include the journal; without root only what each process wrote is counted.
-It is measured after 1100 s, when the spool's write-ahead log has its size. Printed: GB a day, the files that the lake
-has more after an hour at this pace, CPU in percent of a core, and memory.
+One function produces the given number of readings per second. At 0 it is still called but returns nothing. As root, all
+data is on a 1 GiB ext4 loop device whose counters include the journal. Otherwise only the processes' own writes are
+counted. Measurement starts after 1100 s, when the spool's write-ahead log has reached its full size. The output shows
+GB per day, new lake files per hour, CPU use and memory.
 
-**Delivery**: exits 1 when fewer rows landed than the function gave in the time. **Bounds**: an image of 1 GiB.
+The exit status is 1 if the lake has fewer rows than the function produced.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""Many devices in one process: the protocol of a real one (hello, nonce, batches, acknowledgements), without its spool.
+"""Simulate many devices in one process. They speak the full device protocol but keep their batches in memory.
 
     python benchmarks/simulated_devices.py --port 1883 --first 0 --count 5000 --batches 3 --interval-s 10
 
-devices.py starts these and talks to them in lines: a process tells when every device has its hello answered, is told
-`go`, tells when the batches are covered, is told to end, and tells what became of them. A device makes a batch of
-ROWS rows every interval, beginning at a random moment of the first, keeps it until an acknowledgement covers it, says
-hello again when nothing moves for STALL_S, and connects again when its connection is gone.
+devices.py controls the process through standard input and output. The process reports when every hello is answered,
+waits for `go`, reports when all batches are acknowledged, waits for another line and prints its results.
 
-**Delivery**: as a device whose spool is memory: all that was made is sent until an acknowledgement covers it.
-**Bounds**: HANDSHAKES connections being made at once; `--drain-s` after the last batch was made.
+Each device creates a batch of ROWS rows per interval, starting at a random offset, and resends it until it is
+acknowledged. It repeats its hello after STALL_S without progress and reconnects if the connection drops. At most
+HANDSHAKES connections are opened at once. The process waits up to `--drain-s` after the last batch.
 """
 
 from __future__ import annotations

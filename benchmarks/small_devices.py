@@ -1,17 +1,16 @@
-"""Fleets of small devices: what a reading costs on its way into the lake, by how many devices send one each.
+"""Measure the cost per reading when many small devices each send single-reading messages.
 
     python benchmarks/small_devices.py [--devices 100 1000 10000 100000] [--readings 100000] [--runs 3]
     python benchmarks/small_devices.py --batch 1000 --readings 2000000 --devices 100 --kinds agents Telegraf
     python benchmarks/small_devices.py --quick
 
-The same burst of one-reading messages, from so many devices in turns, goes through Mosquitto (the embedded broker where
-that is not installed) and the embedded log into the lake: as JSON of third-party devices through a mapping; as batches
-of agents through a bridge; and, with `telegraf` on PATH, the JSON messages into Telegraf's Parquet files. Printed,
-medians: readings a second from the first publish until a query sees all, and CPU microseconds a reading of each part.
-One client publishes for all devices: what connections cost is in devices.py.
+The same burst goes through Mosquitto, or the embedded broker if Mosquitto is missing. It is sent as third-party JSON
+through a mapping, as agent batches through a bridge and, if `telegraf` is on PATH, into Telegraf's Parquet output. The
+output shows medians of readings per second until a query sees them all, and each process's CPU microseconds per
+reading. One client publishes for all devices. devices.py measures the cost of connections.
 
-**Delivery**: exits 1 when a reading is missing or there twice. **Bounds**: `--window` publishes in flight; TIMEOUT_S a
-run.
+The exit status is 1 if a reading is missing or duplicated. At most `--window` publishes are in flight, and a run times
+out after TIMEOUT_S.
 """
 
 from __future__ import annotations

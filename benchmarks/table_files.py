@@ -1,13 +1,11 @@
-"""Reading files of readings: `edgewater.file_formats` beside DuckDB's read_csv on the same CSV.
+"""Compare `edgewater.file_formats` with DuckDB's read_csv on the same CSV file.
 
     python benchmarks/table_files.py
     python benchmarks/table_files.py --quick
 
-A table of a time and three values, a row each second. Planning finds out from the whole file how it is written, as
-DuckDB's sniffer does from its beginning; reading gives times and numbers as arrays. Seconds are those of the CPU, one
-thread each, in turns, medians of `--runs`.
-
-**Delivery**: exits 1 unless both find the same sum of values. **Bounds**: `--rows`.
+The file has a timestamp and three values per row. Planning detects the format from the whole file, whereas DuckDB
+samples its beginning. Reading returns arrays of times and numbers. The results are median single-threaded CPU seconds.
+The exit status is 1 if the sums of the values differ.
 """
 
 from __future__ import annotations

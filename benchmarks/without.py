@@ -1,13 +1,11 @@
-"""A process of the product with parts of its guarantee taken out: what `guarantee.py` measures the others against.
+"""Run a product process with parts of the delivery guarantee removed, as a baseline for `guarantee.py`.
 
-    python benchmarks/without.py sync,acknowledged seq,transaction -c IGNORED agent run ...
-    python benchmarks/without.py sync -c IGNORED log run ...
+python benchmarks/without.py sync,watermark,transaction -c IGNORED agent run ...
+python benchmarks/without.py sync -c IGNORED log run ...
 
-    sync          nothing waits for the disk: no fsync, SQLite's `synchronous` is off
-    acknowledged seq     the agent frees its spool on the broker's PUBACK, the bridge tells nobody what is durable
-    transaction   the worker appends to each table's Delta log by itself: no record, no lease, no snapshot of all tables
-
-**Delivery**: none; what is taken out is what the product promises. **Bounds**: as the process has them.
+sync          No fsync is made, and SQLite's `synchronous` is off.
+watermark     The agent trims its spool on the broker's PUBACK, and the bridge sends no acknowledgements.
+transaction   The worker appends directly to each Delta log, without transaction records, leases or snapshots.
 """
 
 # ruff: noqa: SLF001 - it takes out what the product keeps private

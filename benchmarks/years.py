@@ -1,12 +1,13 @@
-"""Years of data: one device's hour among a billion readings, and the start of `edgewater up` on such a folder.
+"""Measure a query for one device and hour among a billion readings, and the startup time of `edgewater up` on that
+lake.
 
     python benchmarks/years.py [--readings 1000000000]
     python benchmarks/years.py --quick
 
-The lake is that of `fleet.py`, made for the run and deleted after it. Each question is of another device and hour, and
-is asked of DuckDB on the same files too. The start is measured beside that on an empty folder.
+The lake comes from `fleet.py` and is deleted afterwards. Each query uses another device and hour and also runs on
+DuckDB. Startup is compared with an empty directory.
 
-**Delivery**: exits 1 when an answer has not the readings that were written. **Bounds**: 5 GB of disk, ten minutes.
+The exit status is 1 if a result lacks the written readings. The run takes ten minutes and 5 GB of disk.
 """
 
 from __future__ import annotations

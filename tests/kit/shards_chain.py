@@ -1,4 +1,4 @@
-"""Run devices, a bridge, a worker and a lake while shards move between partitions, and check the lake's final contents."""
+"""Run devices, a bridge, a worker and a lake while shards move between partitions, and check the result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A fake OpenTelemetry collector. It accepts OTLP over HTTP on a free port and keeps spans in memory, grouped by trace."""
+"""A fake OpenTelemetry collector that accepts OTLP over HTTP and keeps spans in memory, grouped by trace."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Run a Kafka server, worker processes and a lake for worker tests, and keep an in-memory ledger of what was produced."""
+"""Run a Kafka server, worker processes and a lake for worker tests, with a ledger of what was produced."""
 
 from __future__ import annotations
 
