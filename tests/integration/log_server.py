@@ -1,6 +1,6 @@
-"""The embedded log as a process for tests: `edgewater log run` on a free port, which a restart keeps.
+"""Run `edgewater log run` as a process for tests, on a free port that stays the same across restarts.
 
-**Delivery**: ended by its process id with the `with` block. **Bounds**: each wait has a deadline.
+The process is stopped at the end of the `with` block. Every wait has a deadline.
 """
 
 from __future__ import annotations
@@ -33,37 +33,37 @@ class LogServer:
 
     @property
     def product(self) -> Product:
-        """The process; it was started."""
+        """The process. `start()` must have been called."""
         assert self._product is not None
         return self._product
 
     @property
     def bootstrap(self) -> str:
-        """What clients take as bootstrap_servers."""
+        """The value of `bootstrap_servers` for clients."""
         return f"127.0.0.1:{self.port}"
 
     def start(self) -> Self:
-        """Start it and wait until it listens."""
+        """Start the log and wait until it listens."""
         self._product = Product(self.run_dir, "log", self._command()).start()
         self.port = int(self._product.ready()["port"])
         return self
 
     def kill(self) -> None:
-        """kill -9."""
+        """Kill the log with SIGKILL."""
         self.product.kill()
 
     def stop(self) -> int:
-        """SIGTERM; the exit status."""
+        """Send SIGTERM and return the exit status."""
         return self.product.terminate()
 
     def status(self) -> dict[str, Any]:
-        """The last status it wrote."""
+        """Return the latest status."""
         found = self.product.status()
         assert found is not None
         return found
 
     def fresh_status(self) -> dict[str, Any]:
-        """A status that was written after this call."""
+        """Wait for a status written after this call and return it."""
         now = time.time()
         return until(lambda: found if (found := self.status())["at"] > now else None, what="a status")
 

@@ -1,6 +1,6 @@
-"""Raw connections to a log for tests of its front: requests as bytes, answers decoded, and what its process uses.
+"""Build raw Kafka requests, send them to the log, and measure the resources of its process.
 
-**Delivery**: sockets are closed with the `with` block. **Bounds**: each wait has a deadline.
+Sockets are closed at the end of the `with` block. Every wait has a deadline.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def frame(message: Any, version: int, correlation: int = 1) -> bytes:
-    """A request as a client sends it, length included."""
+    """Encode a request with its header and length prefix."""
     message.API_VERSION = version
     message.with_header(correlation, "wire")
     return bytes(message.encode(header=True, framed=True))
 
 
 def hello(correlation: int = 1) -> bytes:
-    """ApiVersions: what a client sends first."""
+    """Encode an ApiVersions request, which clients send first."""
     return frame(ApiVersionsRequest(), 0, correlation)
 
 
 def produce(topic: str, values: list[bytes], partition: int = 0, correlation: int = 1, acks: int = -1) -> bytes:
-    """A produce request with one batch."""
+    """Encode a Produce request with one batch."""
     kind = ProduceRequest.TopicProduceData
     data = kind.PartitionProduceData(index=partition, records=make_batch(values))
     topics = [kind(name=topic, partition_data=[data])]
@@ -56,7 +56,7 @@ def fetch(
     bytes_max: int = 1 << 20,
     correlation: int = 1,
 ) -> bytes:
-    """A fetch request for one partition."""
+    """Encode a Fetch request for one partition."""
     kind = FetchRequest.FetchTopic
     wanted = kind.FetchPartition(
         partition=partition,
@@ -82,7 +82,7 @@ def fetch(
 
 
 class Wire:
-    """One connection."""
+    """A raw connection to the log."""
 
     def __init__(self, port: int, *, receive_bytes: int = 0) -> None:
         self.socket = socket.socket()
@@ -92,7 +92,6 @@ class Wire:
         self.socket.connect(("127.0.0.1", port))
 
     def send(self, data: bytes) -> None:
-        """Send all of it."""
         self.socket.sendall(data)
 
     def _exactly(self, size: int) -> bytes:
@@ -106,35 +105,35 @@ class Wire:
         return b"".join(parts)
 
     def answer(self) -> bytes:
-        """The next answer, length included; ConnectionError when the log closes."""
+        """Return the next response with its length prefix. Raise ConnectionError if the log closes the connection."""
         head = self._exactly(4)
         return head + self._exactly(struct.unpack(">i", head)[0])
 
     def ask(self, data: bytes, response: Any, version: int) -> Any:
-        """Send a request and decode its answer."""
+        """Send a request and return the decoded response."""
         self.send(data)
         return response.decode(self.answer(), version=version, header=True, framed=True)
 
     def api_versions(self) -> Any:
-        """Prove that the log serves this connection."""
+        """Do an ApiVersions round trip, which shows that the log serves this connection."""
         return self.ask(hello(), ApiVersionsResponse, 0)
 
     def append(self, topic: str, values: list[bytes], partition: int = 0) -> int:
-        """Produce with acks=all; the base offset."""
+        """Produce with acks=all and return the base offset."""
         answer = self.ask(produce(topic, values, partition), ProduceResponse, 8)
         entry = answer.responses[0].partition_responses[0]
         assert entry.error_code == 0, entry
         return int(entry.base_offset)
 
     def read(self, topic: str, partition: int = 0, offset: int = 0, **options: int) -> bytes:
-        """The bytes of one fetch."""
+        """Fetch once and return the record bytes."""
         answer = self.ask(fetch(topic, partition, offset, **options), FetchResponse, 11)
         entry = answer.responses[0].partitions[0]
         assert entry.error_code == 0, entry
         return bytes(entry.records or b"")
 
     def is_closed_by_log(self, timeout_s: float = DEADLINE_S) -> bool:
-        """Read until the log closes; False when it does not in time."""
+        """Read until the log closes the connection. Return False on timeout."""
         self.socket.settimeout(timeout_s)
         try:
             while self.socket.recv(1 << 16):
@@ -146,7 +145,6 @@ class Wire:
         return True
 
     def close(self) -> None:
-        """End it."""
         self.socket.close()
 
     def __enter__(self) -> Self:
@@ -159,25 +157,25 @@ class Wire:
 
 
 def rss_bytes(pid: int) -> int:
-    """Resident memory of a process."""
+    """Return the resident memory of a process."""
     return int(Path(f"/proc/{pid}/statm").read_text("ascii").split()[1]) * _PAGE
 
 
 def cpu_s(pid: int) -> float:
-    """CPU seconds of a process so far."""
+    """Return the CPU seconds that a process has used."""
     fields = Path(f"/proc/{pid}/stat").read_text("ascii").rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / _TICKS
 
 
 def open_files(pid: int) -> int:
-    """Files that a process has open."""
+    """Return the number of open file descriptors of a process."""
     return len(os.listdir(f"/proc/{pid}/fd"))
 
 
 def open_sockets(pid: int) -> int:
-    """Sockets that a process has open; unlike its files they do not change while it writes its status."""
+    """Return the number of open sockets of a process. Unlike the file count, status writes do not affect it."""
     count = 0
     for descriptor in Path(f"/proc/{pid}/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):  # closed since it was listed
+        with contextlib.suppress(FileNotFoundError):  # The descriptor was closed after it was listed.
             count += os.readlink(descriptor).startswith("socket:")
     return count

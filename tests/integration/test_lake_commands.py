@@ -1,4 +1,4 @@
-"""The commands that read a lake, as processes: on terminals of any kind, in pipes, and when interrupted."""
+"""Run the commands that read a lake as processes: on different terminals, in pipes, and interrupted."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _ENDLESS = "SELECT count(*) FROM range(1000000) a, range(1000000) b WHERE hash(a
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A directory of `up` with a lake in it."""
+    """Return a stack directory that contains a filled lake."""
     folder = tmp_path_factory.mktemp("up")
     landed_lake(folder / "lake")
     return str(folder)
@@ -43,13 +43,13 @@ def _environment(**changes: str) -> dict[str, str]:
 
 
 def _run(*words: str, **environment: str) -> subprocess.CompletedProcess[bytes]:
-    if "LC_ALL" in environment:  # which is read at the interpreter's start
+    if "LC_ALL" in environment:  # The locale is read at interpreter startup, so a fork would not see it.
         return subprocess.run(_command(*words), env=_environment(**environment), capture_output=True, check=False)
     return run_bytes(_command(*words), env=_environment(**environment))
 
 
 def _on_terminal(*words: str, columns: int = 80, **environment: str) -> tuple[str, int]:
-    """What a terminal of so many columns gets, standard error included, and the exit status."""
+    """Run a command on a pseudo-terminal. Return its output, including stderr, and its exit status."""
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
     variables = _environment(**environment)
@@ -86,8 +86,7 @@ def _on_terminal(*words: str, columns: int = 80, **environment: str) -> tuple[st
     ],
     ids=lambda words: " ".join(words[:2]),
 )
-def test_each_command_runs_and_fits(directory: str, words: list[str]) -> None:
-    """As a process on a terminal: status 0, no line wider than it of what is a table, no colour."""
+def test_lake_command_with_no_color_prints_plain_tables_that_fit_the_terminal(directory: str, words: list[str]) -> None:
     text, status = _on_terminal(*words, "--dir", directory, NO_COLOR="1")
     assert status == 0, text
     assert "\x1b" not in text
@@ -96,8 +95,7 @@ def test_each_command_runs_and_fits(directory: str, words: list[str]) -> None:
 
 
 @pytest.mark.slow
-def test_a_terminal_of_few_columns_gets_a_table_that_fits(directory: str) -> None:
-    """Columns are left out at the right and named below."""
+def test_query_on_narrow_terminal_omits_columns_and_names_them(directory: str) -> None:
     text, status = _on_terminal("lake", "query", "FROM readings LIMIT 2", "--dir", directory, columns=50)
     assert status == 0
     lines = text.splitlines()
@@ -107,8 +105,7 @@ def test_a_terminal_of_few_columns_gets_a_table_that_fits(directory: str) -> Non
 
 
 @pytest.mark.long
-def test_a_terminal_without_utf_8_gets_ascii(directory: str) -> None:
-    """Charts, marks of what was cut, and letters that it does not have."""
+def test_query_on_terminal_without_utf_8_prints_only_ascii(directory: str) -> None:
     plain = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0", "PYTHONIOENCODING": "ascii"}
     text, status = _on_terminal(
         "lake", "query", "SELECT ts, value FROM readings WHERE device = 'pi4'", "--chart", "--dir", directory, **plain
@@ -125,8 +122,7 @@ def test_a_terminal_without_utf_8_gets_ascii(directory: str) -> None:
 
 
 @pytest.mark.long
-def test_a_terminal_gets_no_control_characters_in_csv_and_json(directory: str) -> None:
-    """A pipe gets what is there; eyes get escapes."""
+def test_csv_and_json_escape_control_characters_on_a_terminal_but_not_in_a_pipe(directory: str) -> None:
     sql = "SELECT E'\\x1b[2J' AS s"
     for form in ("csv", "json"):
         text, status = _on_terminal("lake", "query", sql, "--format", form, "--dir", directory)
@@ -135,8 +131,7 @@ def test_a_terminal_gets_no_control_characters_in_csv_and_json(directory: str) -
 
 
 @pytest.mark.long
-def test_bytes_go_into_pipes_only(directory: str) -> None:
-    """Parquet and raw payloads are refused on a terminal, with what to do instead."""
+def test_binary_output_is_rejected_on_a_terminal_and_written_to_a_pipe(directory: str) -> None:
     text, status = _on_terminal("lake", "query", "FROM readings", "--format", "parquet", "--dir", directory)
     assert (status, text) == (
         1,
@@ -152,8 +147,7 @@ def test_bytes_go_into_pipes_only(directory: str) -> None:
 
 
 @pytest.mark.slow
-def test_machines_get_utf_8_whatever_the_locale(directory: str) -> None:
-    """A pipe's encoding does not depend on who runs the command."""
+def test_query_writes_utf_8_to_a_pipe_in_the_c_locale(directory: str) -> None:
     found = _run(
         "lake", "query", "SELECT 'grün' AS s", "--format", "json", "--dir", directory,
         LC_ALL="C", PYTHONUTF8="0", PYTHONCOERCECLOCALE="0",
@@ -168,8 +162,7 @@ def test_machines_get_utf_8_whatever_the_locale(directory: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("form", ["csv", "table"])
-def test_ctrl_c_ends_a_query_at_once(directory: str, tmp_path: Path, form: str) -> None:
-    """Status 130, nothing on the way to --output is left, no temporary files either."""
+def test_ctrl_c_during_query_exits_130_and_leaves_no_files(directory: str, tmp_path: Path, form: str) -> None:
     output = tmp_path / "out"
     output.mkdir()
     spill = tmp_path / "tmp"
@@ -186,8 +179,7 @@ def test_ctrl_c_ends_a_query_at_once(directory: str, tmp_path: Path, form: str) 
     assert list(spill.iterdir()) == []
 
 
-def test_ctrl_c_ends_a_long_answer_too(directory: str) -> None:
-    """While rows are being written."""
+def test_ctrl_c_while_query_writes_rows_exits_130(directory: str) -> None:
     command = _command("lake", "query", "FROM range(1000000000000)", "--format", "csv", "--dir", directory)
     with subprocess.Popen(command, env=_environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stdout is not None
@@ -199,8 +191,7 @@ def test_ctrl_c_ends_a_long_answer_too(directory: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("form", ["csv", "parquet"])
-def test_a_reader_that_has_seen_enough_is_no_error(directory: str, form: str) -> None:
-    """`| head -1` ends the query quietly."""
+def test_query_exits_0_silently_when_its_pipe_is_closed(directory: str, form: str) -> None:
     command = _command("lake", "query", "FROM range(100000000)", "--format", form, "--dir", directory)
     with subprocess.Popen(command, env=_environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stdout is not None
@@ -212,8 +203,7 @@ def test_a_reader_that_has_seen_enough_is_no_error(directory: str, form: str) ->
 
 
 @pytest.mark.long
-def test_errors_are_one_message_and_status_one(directory: str, tmp_path: Path) -> None:
-    """Wrong SQL with its place, a table and an id that are not there, a directory without a lake; never a traceback."""
+def test_lake_command_with_invalid_input_exits_1_without_traceback(directory: str, tmp_path: Path) -> None:
     for words, text in (
         (["lake", "query", "SELECT valeu FROM readings"], "no column valeu; did you mean value?\n\n  LINE 1: "),
         (
@@ -236,8 +226,7 @@ def test_errors_are_one_message_and_status_one(directory: str, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("words", [["lake", "query"], ["lake", "status"], ["dead-letters", "list"]])
-def test_help_has_examples_and_exit_statuses(words: list[str]) -> None:
-    """As they are written."""
+def test_lake_command_help_lists_examples_and_exit_statuses(words: list[str]) -> None:
     found = _run(*words, "--help")
     assert found.returncode == 0
     text = found.stdout.decode()

@@ -1,4 +1,4 @@
-"""kill -9 at every named step of prepare, decide, apply, publish, checkpoint, cleaning, beside a reader."""
+"""Kill a lake writer with SIGKILL at each crash point while a reader checks snapshots."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ POINTS = [
     "lake.apply.after_commit:2",
     "lake.apply.after_commit:5",
     "lake.apply.before_columns",
-    "lake.apply.after_columns",  # the table has the column, and no transaction that has values for it
+    "lake.apply.after_columns",  # The column exists, but no transaction has values for it.
     "lake.publish.before_link",
     "lake.publish.before_link:2",
     "lake.publish.after_link:2",
@@ -54,7 +54,7 @@ POINTS = [
     "lake.clean.before_unlink",
     "lake.clean.before_unlink:3",
     "lake.delta_checkpoint.before_link",
-    "lake.delta_checkpoint.before_link:4",  # which one is the last is not said any more
+    "lake.delta_checkpoint.before_link:4",  # No marker names the latest checkpoint at this point.
     "lake.delta_checkpoint.after_link",
     "lake.delta_checkpoint.after_sync",
     "lake.delta_checkpoint.before_sync",
@@ -66,7 +66,7 @@ COUNTS = Counts()
 
 
 def _whole(here: lake.Lake) -> int:
-    """How many transactions a reader sees, each of them whole: raw rows and aggregates of one snapshot agree."""
+    """Assert that raw rows and aggregates agree in one snapshot. Return the number of visible transactions."""
     snapshot = here.snapshot()
     grown = any(column.name == "unit" for column in snapshot.columns("readings"))
     wrong = f"count(*) FILTER ((unit IS NOT NULL) <> (seq >= {GROWS_AT}))" if grown else "0"
@@ -81,7 +81,7 @@ def _whole(here: lake.Lake) -> int:
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Forks]:
-    """Starts writers."""
+    """Yield a fork server that starts writers."""
     with forks() as server:
         yield server
     print(f"figure: {COUNTS.figure('lake transactions')}")
@@ -94,8 +94,9 @@ def _killed(server: Forks, directory: Path, point: str) -> None:
 
 @pytest.mark.story
 @pytest.mark.parametrize("point", POINTS)
-def test_a_kill_at(point: str, tmp_path: Path, server: Forks) -> None:
-    """Readers see whole transactions right after the kill; another process goes on, and each row is there once."""
+def test_writer_killed_at_crash_point_leaves_atomic_snapshots_and_resumes_without_duplicates(
+    point: str, tmp_path: Path, server: Forks
+) -> None:
     directory = tmp_path / "lake"
     _killed(server, directory, point)
     decided = 0
@@ -119,8 +120,7 @@ def test_a_kill_at(point: str, tmp_path: Path, server: Forks) -> None:
             assert len(here.snapshot().files(table)) == TRANSACTIONS
 
 
-def test_kills_in_a_row(tmp_path: Path, server: Forks) -> None:
-    """The same lake, killed at one step after the other, each time by a new process that first rolls forward."""
+def test_writer_killed_repeatedly_on_one_lake_recovers_every_transaction(tmp_path: Path, server: Forks) -> None:
     directory = tmp_path / "lake"
     for point in (
         "lake.decide.after_link",
@@ -135,8 +135,7 @@ def test_kills_in_a_row(tmp_path: Path, server: Forks) -> None:
 
 
 @pytest.mark.story
-def test_two_processes_on_one_lake(tmp_path: Path) -> None:
-    """Two workers that believe in the same partition: one is fenced, nothing is doubled, the other finishes."""
+def test_two_writers_of_one_partition_commit_each_transaction_once(tmp_path: Path) -> None:
     directory = tmp_path / "lake"
     lake.open(directory, create=True).close()
     command = [sys.executable, "-m", "tests.kit.lake_writer", str(directory), "12"]
@@ -157,8 +156,7 @@ def test_two_processes_on_one_lake(tmp_path: Path) -> None:
     assert _whole(lake.open(directory)) == 12
 
 
-def test_every_crash_point_is_known() -> None:
-    """Those that the source has are those that some test kills at while a reader pins snapshots."""
+def test_every_crash_point_in_the_lake_source_is_covered_by_a_kill_test() -> None:
     known = {point.partition(":")[0] for points in (POINTS, KILLED_AT, *KILLS) for point in points}
     assert known == crash_points()
     print(f"figure: lake: {len(known)} crash points in its source, each killed at")

@@ -1,4 +1,4 @@
-"""Several processes change several tables at once: a sum that no snapshot may break, kills, a holder that is away."""
+"""Test multi-table transactions from several processes, with kills and with a stalled lease holder."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def _process(*arguments: str | Path, point: str = "") -> Iterator[subprocess.Pop
 
 
 def _whole(here: lake.Lake) -> dict[str, Any]:
-    """The newest snapshot, in which nothing is lost on the way from one table to the other."""
+    """Assert that the latest snapshot preserves the total of both account tables. Return its sums and counts."""
     state: dict[str, Any]
     (state,) = here.snapshot().query(_STATE).arrow().to_pylist()
     assert state["accounts"] == 2 * ACCOUNTS, state
@@ -60,10 +60,7 @@ def _whole(here: lake.Lake) -> dict[str, Any]:
     return state
 
 
-def test_a_sum_is_constant_in_every_snapshot(tmp_path: Path) -> None:
-    """Four processes move amounts between two tables, each killed once at another step and started again: each move is
-    there once, and every snapshot that a reader takes meanwhile has the same sum.
-    """
+def test_concurrent_transfers_with_kills_keep_the_total_constant_in_every_snapshot(tmp_path: Path) -> None:
     directory = tmp_path / "lake"
     here = accounts(str(directory))
     seen = moves = kills = 0
@@ -105,10 +102,9 @@ def test_a_sum_is_constant_in_every_snapshot(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("how", "point"), [("stopped", "lake.apply.after_commit"), ("disconnected", "lake.apply.before_commit")]
 )
-def test_a_holder_that_is_away_hands_over(tmp_path: Path, how: str, point: str, record_property) -> None:
-    """A process is stopped, or cut off, in the middle of applying: another one makes its own transaction and the
-    holder's visible meanwhile; the holder comes back, is fenced, and nothing is there twice.
-    """
+def test_stalled_lease_holder_is_replaced_and_fenced_without_duplicates(
+    tmp_path: Path, how: str, point: str, record_property
+) -> None:
     directory = tmp_path / "lake"
     here = lake.open(directory, create=True)
     with _process("hold", directory, point, how) as holder:

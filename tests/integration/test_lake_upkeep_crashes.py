@@ -1,4 +1,4 @@
-"""kill -9 at every named step of compaction, retention and vacuum, beside a reader; and two who both do upkeep."""
+"""Kill lake maintenance at each crash point of compaction, retention and vacuum, and run it twice concurrently."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BATCHES = 16
 HOURS = 2.0
 
 KILLS = [
-    # In this order each is still passed after those before it.
+    # In this order, each point is still reached after the kills before it.
     [
         "lake.vacuum.before_abort",
         "lake.abort.before_link",
@@ -39,7 +39,7 @@ COUNTS = Counts()
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Forks]:
-    """Starts keepers."""
+    """Yield a fork server that starts maintenance processes."""
     with forks() as server:
         yield server
     print(f"figure: {COUNTS.figure('lake upkeep')}")
@@ -47,14 +47,14 @@ def server() -> Iterator[Forks]:
 
 @pytest.fixture(scope="module")
 def worn(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A lake in need of upkeep."""
+    """Return a lake that needs maintenance."""
     directory = tmp_path_factory.mktemp("worn") / "lake"
     in_need(directory)
     return directory
 
 
 def _check(here: lake.Lake, batches: int = BATCHES) -> None:
-    """A reader sees each row once, and aggregates that agree with the raw rows of the same snapshot."""
+    """Assert that one snapshot has each row once, and that its aggregates agree with its raw rows."""
     (row,) = here.snapshot().query(
         "SELECT count(*) AS rows, count(DISTINCT (seq, row)) AS identities, sum(value) AS total, "
         "(SELECT sum(count)::BIGINT FROM readings_1m) AS counted, (SELECT sum(sum) FROM readings_1m) AS summed, "
@@ -77,7 +77,7 @@ def _needed(log_state: LogState) -> set[str]:
 
 
 def _finish(directory: Path) -> None:
-    """Whoever comes next finishes: each row is there once, and in the end no file that nobody needs."""
+    """Complete the maintenance. Assert that each row exists once and that no unreferenced file remains."""
     with lake.open(directory, clock=ClockAhead(HOURS)) as here:
         here._commits.publish()
         _check(here)
@@ -85,7 +85,7 @@ def _finish(directory: Path) -> None:
         _check(here)
         assert here.snapshot().query("SELECT count(*) AS n FROM events").arrow()["n"].to_pylist() == [EVENTS_KEPT]
         assert len(here.snapshot().files("readings")) < 8
-    # Later what the killed ones had staged goes too.
+    # The files that the killed processes had staged are deleted later.
     with lake.open(directory, clock=ClockAhead(HOURS + 1.5)) as here:
         keep(keeper(here))
         _check(here)
@@ -93,8 +93,9 @@ def _finish(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("points", KILLS, ids=lambda points: points[0])
-def test_kills_at(points: list[str], worn: Path, tmp_path: Path, server: Forks) -> None:
-    """A reader never sees half of it, before and after each kill; another process goes on where it was."""
+def test_maintenance_killed_at_crash_points_keeps_snapshots_consistent_and_resumes(
+    points: list[str], worn: Path, tmp_path: Path, server: Forks
+) -> None:
     directory = tmp_path / "lake"
     shutil.copytree(worn, directory)
     for point in points:
@@ -102,8 +103,9 @@ def test_kills_at(points: list[str], worn: Path, tmp_path: Path, server: Forks) 
     _finish(directory)
 
 
-def test_two_who_believe_they_hold_the_lease(worn: Path, tmp_path: Path, server: Forks) -> None:
-    """Both merge, expire and delete at the same time, while a third appends: no row is there twice, none is gone."""
+def test_two_concurrent_maintenance_processes_neither_lose_nor_duplicate_rows(
+    worn: Path, tmp_path: Path, server: Forks
+) -> None:
     directory = tmp_path / "lake"
     shutil.copytree(worn, directory)
     processes = [server.start("", "keeper", str(directory), HOURS, True) for _ in range(2)]
@@ -114,8 +116,7 @@ def test_two_who_believe_they_hold_the_lease(worn: Path, tmp_path: Path, server:
         _check(here, BATCHES + 1)
 
 
-def test_a_zombie_in_the_middle_of_a_merge(worn: Path, tmp_path: Path) -> None:
-    """While one merges, another does the same merge and deletes; the first is void, and its file goes."""
+def test_compaction_overtaken_by_another_is_aborted_and_its_file_deleted(worn: Path, tmp_path: Path) -> None:
     directory = tmp_path / "lake"
     shutil.copytree(worn, directory)
     first, second = (lake.open(directory, clock=ClockAhead(0)) for _ in range(2))

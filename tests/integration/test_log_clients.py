@@ -1,4 +1,4 @@
-"""The embedded log with real clients: kafka-python and aiokafka, unmodified."""
+"""Test the embedded log with unmodified kafka-python and aiokafka clients."""
 
 from __future__ import annotations
 
@@ -23,27 +23,26 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(scope="module")
 def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogServer]:
-    """One log for the tests of this file; each uses its own topics."""
+    """Yield one log for the whole module. Each test uses its own topics."""
     with LogServer(tmp_path_factory.mktemp("log"), segment_bytes=65536, message_bytes_max=200_000) as server:
         yield server
 
 
 @pytest.fixture
 def admin(log: LogServer) -> Iterator[KafkaAdminClient]:
-    """An admin client."""
     client = KafkaAdminClient(bootstrap_servers=log.bootstrap)
     yield client
     client.close()
 
 
 def create(admin: KafkaAdminClient, name: str, partitions: int = 1, **configs: str) -> None:
-    """A topic; underscores in names of settings are dots."""
+    """Create a topic. Underscores in the names of `configs` become dots."""
     topic_configs = {key.replace("_", "."): value for key, value in configs.items()}
     admin.create_topics([NewTopic(name, partitions, 1, topic_configs=topic_configs)])
 
 
 def send(log: LogServer, topic: str, values: list[bytes], **options: object) -> list[int]:
-    """Send to partition 0 with acks=all; the offsets."""
+    """Send `values` to partition 0 with acks=all and return their offsets."""
     producer = KafkaProducer(bootstrap_servers=log.bootstrap, acks="all", **options)
     try:
         futures = [producer.send(topic, value, partition=0) for value in values]
@@ -53,7 +52,7 @@ def send(log: LogServer, topic: str, values: list[bytes], **options: object) -> 
 
 
 def read(log: LogServer, topic: str, count: int, start: int | None = None) -> list[bytes]:
-    """The first `count` values of partition 0 from `start` on."""
+    """Return at least `count` values of partition 0, starting at offset `start`."""
     consumer = KafkaConsumer(bootstrap_servers=log.bootstrap, auto_offset_reset="earliest")
     try:
         partition = TopicPartition(topic, 0)
@@ -73,8 +72,7 @@ def read(log: LogServer, topic: str, count: int, start: int | None = None) -> li
         consumer.close()
 
 
-def test_topics_are_made_listed_described_and_deleted(log: LogServer, admin: KafkaAdminClient) -> None:
-    """An admin client finds what it made, with ids and settings, and is refused what cannot be."""
+def test_admin_client_creates_lists_describes_grows_and_deletes_topics(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "made", 3, cleanup_policy="compact", max_message_bytes="12345")
     assert "made" in admin.list_topics()
     (described,) = admin.describe_topics(["made"])
@@ -91,8 +89,9 @@ def test_topics_are_made_listed_described_and_deleted(log: LogServer, admin: Kaf
 
 
 @pytest.mark.story
-def test_an_idempotent_producer_and_a_reader(log: LogServer, admin: KafkaAdminClient) -> None:
-    """What kafka-python's default producer sends is read back in order, compressed or not, with keys and headers."""
+def test_plain_and_gzip_records_of_idempotent_producer_are_read_in_order(
+    log: LogServer, admin: KafkaAdminClient
+) -> None:
     create(admin, "plain")
     values = [b"%d" % number for number in range(500)]
     assert send(log, "plain", values[:250]) == list(range(250))
@@ -101,8 +100,7 @@ def test_an_idempotent_producer_and_a_reader(log: LogServer, admin: KafkaAdminCl
     assert read(log, "plain", 100, start=400) == values[400:]
 
 
-def test_log_append_time(log: LogServer, admin: KafkaAdminClient) -> None:
-    """With LogAppendTime the log's clock counts, in the producer's answer and in the record; a search finds it."""
+def test_topic_with_log_append_time_replaces_the_producer_timestamp(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "timed", message_timestamp_type="LogAppendTime")
     producer = KafkaProducer(bootstrap_servers=log.bootstrap, acks="all")
     sent = producer.send("timed", b"x", partition=0, timestamp_ms=1000).get(10)
@@ -120,8 +118,7 @@ def test_log_append_time(log: LogServer, admin: KafkaAdminClient) -> None:
     consumer.close()
 
 
-def test_a_message_that_is_too_large(log: LogServer, admin: KafkaAdminClient) -> None:
-    """It is refused for good; the producer goes on with the next."""
+def test_oversized_message_is_rejected_and_takes_no_offset(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "small", max_message_bytes="1000")
     producer = KafkaProducer(bootstrap_servers=log.bootstrap, acks="all", retries=0)
     with pytest.raises(MessageSizeTooLargeError):
@@ -130,8 +127,9 @@ def test_a_message_that_is_too_large(log: LogServer, admin: KafkaAdminClient) ->
     assert send(log, "small", [b"x"]) == [0]
 
 
-def test_deleted_records_are_gone(log: LogServer, admin: KafkaAdminClient) -> None:
-    """DeleteRecords removes whole files, moves the start, and a restart remembers it."""
+def test_delete_records_removes_segments_and_keeps_start_offset_after_restart(
+    log: LogServer, admin: KafkaAdminClient
+) -> None:
     create(admin, "deleted")
     send(log, "deleted", [b"x" * 10_000] * 40)
     directory = log.directory / "log" / "deleted-0"
@@ -151,8 +149,7 @@ def test_deleted_records_are_gone(log: LogServer, admin: KafkaAdminClient) -> No
     assert send(log, "deleted", [b"next"]) == [40]
 
 
-def test_settings_are_changed_and_described(log: LogServer, admin: KafkaAdminClient) -> None:
-    """IncrementalAlterConfigs changes a topic, DescribeConfigs tells it; wrong values are refused."""
+def test_alter_configs_applies_valid_values_and_rejects_invalid_ones(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "configured")
     changed = ConfigResource(ConfigResourceType.TOPIC, "configured", configs={"retention.ms": "1234"})
     admin.alter_configs([changed])
@@ -162,16 +159,14 @@ def test_settings_are_changed_and_described(log: LogServer, admin: KafkaAdminCli
     assert "'soon' is not a whole number" in str(admin.alter_configs([wrong]))
 
 
-def test_transactions_are_refused(log: LogServer) -> None:
-    """A transactional producer fails at once with an error that no client retries."""
+def test_transactional_producer_fails_to_initialize(log: LogServer) -> None:
     producer = KafkaProducer(bootstrap_servers=log.bootstrap, transactional_id="t")
     with pytest.raises(KafkaError):
         producer.init_transactions()
     producer.close(timeout=1)
 
 
-def test_aiokafka(log: LogServer, admin: KafkaAdminClient) -> None:
-    """aiokafka's idempotent producer and its group consumer, as Faust uses them."""
+def test_aiokafka_produces_consumes_and_commits_offsets(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "aio", 2)
 
     async def story() -> list[bytes]:
@@ -192,8 +187,9 @@ def test_aiokafka(log: LogServer, admin: KafkaAdminClient) -> None:
     assert {each.offset for each in admin.list_group_offsets("aio")["aio"].values()} == {50}
 
 
-def test_malformed_bytes_cost_one_connection(log: LogServer, admin: KafkaAdminClient) -> None:
-    """A client that sends nonsense is cut off; the others do not notice, and it is counted."""
+def test_log_closes_and_counts_malformed_connections_and_serves_the_others(
+    log: LogServer, admin: KafkaAdminClient
+) -> None:
     for data in (
         b"GET / HTTP/1.1\r\n\r\n",
         struct.pack(">i", 2**30) + b"x" * 100,
@@ -206,8 +202,7 @@ def test_malformed_bytes_cost_one_connection(log: LogServer, admin: KafkaAdminCl
     until(lambda: log.status()["requests_malformed"] >= 3, what="the counter")
 
 
-def test_a_second_process_is_told_who_holds_the_directory(log: LogServer) -> None:
-    """It ends with status 1 and says what to do."""
+def test_second_log_on_the_same_directory_exits_and_names_the_owner(log: LogServer) -> None:
     second = LogServer(log.directory)
     second.run_dir = log.directory / "run2"
     with pytest.raises(AssertionError, match=r"in use by process \d+"):
@@ -215,8 +210,7 @@ def test_a_second_process_is_told_who_holds_the_directory(log: LogServer) -> Non
 
 
 @pytest.mark.long
-def test_a_full_log_refuses_until_records_are_deleted(tmp_path: Path) -> None:
-    """At bytes_max the producer retries, an alarm is raised, and deleting records lets it through."""
+def test_log_at_bytes_max_raises_alarm_and_rejects_appends_until_records_are_deleted(tmp_path: Path) -> None:
     with LogServer(tmp_path, bytes_max=100_000, segment_bytes=20_000) as full:
         admin = KafkaAdminClient(bootstrap_servers=full.bootstrap)
         create(admin, "t")

@@ -1,4 +1,4 @@
-"""Compaction in the real process, killed at every point of a pass; retention; deletion that survives a kill."""
+"""Test compaction, retention and DeleteRecords in a log process that is killed."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SIZE = 300
 
 
 def make_topic(log: LogServer, configs: dict[str, str]) -> None:
-    """Topic `t` of one partition."""
+    """Create the topic `t` with one partition."""
     admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)
     admin.create_topics([NewTopic("t", 1, 1, topic_configs=configs)])
     admin.close()
@@ -40,7 +40,7 @@ def make_topic(log: LogServer, configs: dict[str, str]) -> None:
 
 @contextmanager
 def producing(log: LogServer) -> Iterator[KafkaProducer]:
-    """A producer with acks=all that reconnects fast."""
+    """Yield a producer with acks=all that reconnects quickly."""
     producer = KafkaProducer(
         bootstrap_servers=log.bootstrap,
         acks="all",
@@ -56,7 +56,7 @@ def producing(log: LogServer) -> Iterator[KafkaProducer]:
 
 
 def read_all(log: LogServer) -> dict[int, tuple[bytes, bytes | None]]:
-    """Offset -> (key, value), from the log's start to its end; asserts that no offset comes twice."""
+    """Return (key, value) by offset for the whole partition. Assert that no offset occurs twice."""
     consumer = KafkaConsumer(bootstrap_servers=log.bootstrap, reconnect_backoff_ms=50)
     consumer.assign([PARTITION])
     consumer.seek_to_beginning()
@@ -77,8 +77,9 @@ def read_all(log: LogServer) -> dict[int, tuple[bytes, bytes | None]]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("point", POINTS)
-def test_killed_inside_a_pass(tmp_path: Path, point: str) -> None:
-    """Old files or the new one, never neither and never both: each key's last value is read, once, at its offset."""
+def test_log_killed_during_compaction_keeps_the_last_value_of_each_key_at_its_offset(
+    tmp_path: Path, point: str
+) -> None:
     with LogServer(tmp_path, upkeep_interval_ms=300) as log:
         log.stop()
         os.environ["EDGEWATER_CRASH_POINT"] = point
@@ -119,8 +120,7 @@ def test_killed_inside_a_pass(tmp_path: Path, point: str) -> None:
 
 
 @pytest.mark.long
-def test_deleted_records_are_gone_for_good(tmp_path: Path) -> None:
-    """DeleteRecords frees the disk at once, holds through kill -9, and tells who asks for what cannot be."""
+def test_delete_records_frees_disk_survives_sigkill_and_rejects_invalid_offsets(tmp_path: Path) -> None:
     with LogServer(tmp_path, segment_bytes=65536) as log:
         make_topic(log, {})
         admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)
@@ -132,7 +132,7 @@ def test_deleted_records_are_gone_for_good(tmp_path: Path) -> None:
         def on_disk() -> int:
             try:
                 return sum(path.stat().st_size for path in (tmp_path / "log" / "t-0").glob("*.log"))
-            except FileNotFoundError:  # deleted between the two looks
+            except FileNotFoundError:  # A segment was deleted between glob() and stat().
                 return on_disk()
 
         before = on_disk()
@@ -157,8 +157,7 @@ def test_deleted_records_are_gone_for_good(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_retention_where_a_topic_asks_for_it(tmp_path: Path) -> None:
-    """retention.bytes and retention.ms delete whole segments and are counted; a topic without them keeps all."""
+def test_retention_deletes_and_counts_segments_only_in_topics_that_set_it(tmp_path: Path) -> None:
     with LogServer(tmp_path, segment_bytes=65536, upkeep_interval_ms=100) as log:
         make_topic(log, {"retention.bytes": "200000"})
         admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)

@@ -1,4 +1,4 @@
-"""kill -9 under load: what was acknowledged is read, once, in order."""
+"""Test that the log keeps acknowledged records, once and in order, when it is killed under load."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KILLS = 5
 
 @pytest.fixture
 def log(tmp_path: Path) -> Iterator[LogServer]:
-    """A log with small segments, so that kills meet rolls too."""
+    """Yield a log with small segments, so that kills also hit segment rolls."""
     with LogServer(tmp_path, segment_bytes=65536) as server:
         admin = KafkaAdminClient(bootstrap_servers=server.bootstrap)
         admin.create_topics([NewTopic("t", PARTITIONS, 1)])
@@ -32,7 +32,7 @@ def log(tmp_path: Path) -> Iterator[LogServer]:
 
 
 def read_all(log: LogServer) -> list[list[bytes]]:
-    """All values of each partition."""
+    """Return the values of each partition."""
     consumer = KafkaConsumer(bootstrap_servers=log.bootstrap)
     partitions = [TopicPartition("t", number) for number in range(PARTITIONS)]
     consumer.assign(partitions)
@@ -53,8 +53,7 @@ def read_all(log: LogServer) -> list[list[bytes]]:
 
 @pytest.mark.story
 @pytest.mark.long
-def test_nothing_acknowledged_is_lost_or_doubled(log: LogServer, seed: int) -> None:
-    """An idempotent producer sends through five kills, some with a torn batch left behind; acked equals read."""
+def test_log_killed_under_load_with_torn_writes_keeps_each_record_once_in_order(log: LogServer, seed: int) -> None:
     chance = random.Random(seed)
     producer = KafkaProducer(
         bootstrap_servers=log.bootstrap,
@@ -118,8 +117,7 @@ def test_nothing_acknowledged_is_lost_or_doubled(log: LogServer, seed: int) -> N
 
 
 @pytest.mark.slow
-def test_a_restart_changes_nothing_for_an_open_consumer(log: LogServer) -> None:
-    """A consumer that waits at the end gets what comes after a clean restart, from the same offsets."""
+def test_open_consumer_receives_new_records_after_log_restart(log: LogServer) -> None:
     consumer = KafkaConsumer(bootstrap_servers=log.bootstrap, reconnect_backoff_ms=50, reconnect_backoff_max_ms=200)
     consumer.assign([TopicPartition("t", 0)])
     consumer.seek_to_beginning()

@@ -1,4 +1,4 @@
-"""A disk that is full, really: the log on a tmpfs of a few MiB, filled by its own records."""
+"""Test the log on a small tmpfs that its own records fill up."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SIZE = 1000
 
 @pytest.fixture
 def small(tmp_path: Path) -> Iterator[LogServer]:
-    """A log whose directory has 2.5 MiB; its status file is elsewhere."""
+    """Yield a log whose directory holds 2.5 MiB. Its status file is on another file system."""
     requires("small-disk")
     disk = tmp_path / "log"
     disk.mkdir()
@@ -35,9 +35,7 @@ def small(tmp_path: Path) -> Iterator[LogServer]:
 
 
 @pytest.mark.long
-def test_a_full_disk_loses_nothing_and_goes_on_by_itself(small: LogServer) -> None:
-    """Appends are refused and retried, the alarm says why; a restart and DeleteRecords work on the full disk; then all
-    that was sent is there, and the alarm is gone."""
+def test_log_on_full_disk_raises_alarm_loses_nothing_and_resumes_after_deletion(small: LogServer) -> None:
     admin = KafkaAdminClient(bootstrap_servers=small.bootstrap)
     admin.create_topics([NewTopic("t", 1, 1)])
     producer = KafkaProducer(
@@ -55,7 +53,7 @@ def test_a_full_disk_loses_nothing_and_goes_on_by_itself(small: LogServer) -> No
     small.kill()
     small.start()
     assert read(small, 0)[:taken] == list(range(taken)), "what was acknowledged is there"
-    # A segment less than all, so that the records behind are seen to stay.
+    # Delete all but the last records, to show that those are retained.
     until(
         lambda: any("No space left" in each for each in small.status()["alarms"]), what="the alarm, after the restart"
     )
@@ -75,7 +73,7 @@ def test_a_full_disk_loses_nothing_and_goes_on_by_itself(small: LogServer) -> No
 
 
 def read(log: LogServer, start: int) -> list[int]:
-    """The numbers of the records from an offset to the present end."""
+    """Return the numbers in the records from offset `start` to the current end."""
     consumer = KafkaConsumer(bootstrap_servers=log.bootstrap, reconnect_backoff_ms=50)
     consumer.assign([PARTITION])
     end = consumer.end_offsets([PARTITION])[PARTITION]

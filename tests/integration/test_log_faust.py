@@ -1,4 +1,4 @@
-"""Faust on the embedded log, unmodified: an agent with a table, its own commits and its changelog topic."""
+"""Run an unmodified Faust app, with a table and its changelog topic, on the embedded log."""
 
 from __future__ import annotations
 
@@ -35,8 +35,7 @@ app.main()
 
 
 @pytest.mark.long
-def test_a_faust_worker(tmp_path: Path) -> None:
-    """It joins, creates its compacted changelog, consumes both partitions, produces, commits, and leaves."""
+def test_faust_worker_on_embedded_log_consumes_produces_commits_and_creates_changelog(tmp_path: Path) -> None:
     (tmp_path / "app.py").write_text(APP)
     with LogServer(tmp_path / "server") as log:
         admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)

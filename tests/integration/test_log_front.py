@@ -1,4 +1,4 @@
-"""The front of the embedded log, the real process: many connections, long polls, slow and hostile clients."""
+"""Test the network layer of the log process with many connections, long polls, and slow or malformed clients."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ STALL_S = 1.5 * PATIENCE
 
 
 def make_topics(log: LogServer, **partitions: int) -> None:
-    """Topics by name with their partitions."""
+    """Create one topic for each keyword, with that number of partitions."""
     admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)
     try:
         admin.create_topics([NewTopic(name, number, 1) for name, number in partitions.items()])
@@ -39,7 +39,7 @@ def make_topics(log: LogServer, **partitions: int) -> None:
 
 @pytest.fixture(scope="module")
 def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogServer]:
-    """A log that soon loses patience, with little room."""
+    """Yield a log with a short stall timeout and small buffers."""
     settings = {
         "client_stall_ms": int(STALL_S * 1000),
         "incoming_bytes_max": 32 * MIB,
@@ -56,7 +56,7 @@ def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogServer]:
 
 @pytest.fixture
 def healthy(log: LogServer) -> Iterator[Any]:
-    """Called, it does a round trip on a connection that was open before the trouble, and on a new one."""
+    """Yield a function that does a round trip on an existing and on a new connection, and returns the seconds taken."""
     old = Wire(log.port)
     old.api_versions()
 
@@ -75,7 +75,7 @@ def healthy(log: LogServer) -> Iterator[Any]:
 
 
 def counted(log: LogServer, name: str, more: int, since: dict[str, Any]) -> None:
-    """Wait until the status counts so many more, and check that it does not count others."""
+    """Wait until the status counter `name` has grown by `more`, and assert that it has not grown further."""
     until(lambda: log.status()[name] >= since[name] + more, what=f"{more} more {name} after {since[name]}")
     assert log.status()[name] == since[name] + more
 
@@ -84,8 +84,7 @@ def counted(log: LogServer, name: str, more: int, since: dict[str, Any]) -> None
 
 
 @pytest.mark.long
-def test_500_connections_with_long_polls(log: LogServer, record_property) -> None:
-    """Each gets its record when it comes; gone clients leave nothing."""
+def test_500_long_polls_each_receive_their_record_and_leave_no_sockets(log: LogServer, record_property) -> None:
     pid = log.product.pid
     until(lambda: log.status()["connections"] == 0)
     base = rss_bytes(pid)
@@ -93,16 +92,16 @@ def test_500_connections_with_long_polls(log: LogServer, record_property) -> Non
         wires = []
         for _ in range(500):
             wires.append(stack.enter_context(Wire(log.port)))
-            wires[-1].api_versions()  # who says nothing is soon closed
+            wires[-1].api_versions()  # A connection that sends nothing is soon closed.
         idle = rss_bytes(pid)
         for number, wire in enumerate(wires):
             wire.send(fetch("polled", number % 50, wait_ms=30_000, correlation=number))
         until(lambda: log.status()["requests"] >= 1000 and log.status()["connections"] == 500)
         polling = rss_bytes(pid)
-        # Not counted before: the status may have been older than the last connection of another test.
+        # Count the sockets only now: the earlier status may predate another test's last connection.
         sockets = open_sockets(pid)
         began_s, used_s = time.monotonic(), cpu_s(pid)
-        time.sleep(2)  # the time is what is measured
+        time.sleep(2)  # CPU use is measured over this interval.
         share = (cpu_s(pid) - used_s) / (time.monotonic() - began_s)
         with Wire(log.port) as producer:
             for partition in range(50):
@@ -122,8 +121,7 @@ def test_500_connections_with_long_polls(log: LogServer, record_property) -> Non
     record_property("log, 500 long polls, % of a core", 100 * share)
 
 
-def test_a_long_poll_ends_for_each_of_its_reasons(log: LogServer) -> None:
-    """A record that comes, the least number of bytes, the longest time; not earlier."""
+def test_long_poll_returns_only_on_timeout_new_record_or_min_bytes(log: LogServer) -> None:
     with Wire(log.port) as reader, Wire(log.port) as writer:
         offset = writer.append("other", [b"first"]) + 1
         began_s = time.monotonic()
@@ -144,8 +142,7 @@ def test_a_long_poll_ends_for_each_of_its_reasons(log: LogServer) -> None:
         assert all(each * 1000 in answer for each in (b"a", b"b", b"c"))
 
 
-def test_connections_beyond_the_limit_are_refused(tmp_path: Path) -> None:
-    """Closed at once and counted, with one alarm; those that are open are served, and a place that is free is given."""
+def test_connections_beyond_connections_max_are_closed_and_counted_in_one_alarm(tmp_path: Path) -> None:
     with LogServer(tmp_path, connections_max=5) as server, contextlib.ExitStack() as stack:
         wires = [stack.enter_context(Wire(server.port)) for _ in range(5)]
         for wire in wires:
@@ -165,8 +162,7 @@ def test_connections_beyond_the_limit_are_refused(tmp_path: Path) -> None:
             late.api_versions()
 
 
-def test_answers_come_in_the_order_of_requests(log: LogServer) -> None:
-    """300 requests of several kinds sent at once, with slow ones among them."""
+def test_pipelined_requests_get_responses_in_request_order(log: LogServer) -> None:
     asked: list[int] = []
     data = b""
     for number in range(300):
@@ -183,8 +179,7 @@ def test_answers_come_in_the_order_of_requests(log: LogServer) -> None:
     assert answered == asked
 
 
-def test_the_documentation_has_every_counter(log: LogServer) -> None:
-    """Each field of the status, by its name."""
+def test_every_log_status_field_is_documented(log: LogServer) -> None:
     page = (ROOT / "docs" / "internals" / "log.md").read_text("utf-8")
     own = log.fresh_status().keys() - {"name", "pid", "started_at", "at"}
     assert [name for name in sorted(own) if f"`{name}`" not in page] == []
@@ -194,8 +189,7 @@ def test_the_documentation_has_every_counter(log: LogServer) -> None:
 
 
 @pytest.mark.long
-def test_slow_readers_are_bounded_and_closed(log: LogServer, healthy: Any, record_property) -> None:
-    """40 clients ask for 8 MiB each, many times, and read nothing: memory is bounded, others are served meanwhile."""
+def test_slow_readers_use_bounded_memory_and_are_closed(log: LogServer, healthy: Any, record_property) -> None:
     pid, before, base = log.product.pid, log.fresh_status(), rss_bytes(log.product.pid)
     request = fetch("big", bytes_max=8 * MIB)
     with contextlib.ExitStack() as stack:
@@ -223,8 +217,7 @@ def test_slow_readers_are_bounded_and_closed(log: LogServer, healthy: Any, recor
 
 
 @pytest.mark.long
-def test_slow_writers_are_bounded_and_closed(log: LogServer, healthy: Any) -> None:
-    """Bytes that dribble, requests that stop in the middle, connections that say nothing: closed in the stall time."""
+def test_slow_and_silent_writers_are_closed_after_the_stall_timeout(log: LogServer, healthy: Any) -> None:
     before = log.fresh_status()
     large = produce("other", [b"y" * 900_000])
     with contextlib.ExitStack() as stack:
@@ -250,8 +243,9 @@ def test_slow_writers_are_bounded_and_closed(log: LogServer, healthy: Any) -> No
     until(lambda: log.status()["bytes_incoming"] == 0)
 
 
-def test_large_requests_of_strangers_are_bounded(log: LogServer, healthy: Any, record_property) -> None:
-    """100 connections that never sent a request begin a large one: they share an eighth of the room."""
+def test_large_first_requests_share_an_eighth_of_the_incoming_buffer(
+    log: LogServer, healthy: Any, record_property
+) -> None:
     base = rss_bytes(log.product.pid)
     with contextlib.ExitStack() as stack:
         liars = [stack.enter_context(Wire(log.port)) for _ in range(100)]
@@ -288,8 +282,9 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("name", MALFORMED)
-def test_malformed_bytes_end_their_connection_only(log: LogServer, healthy: Any, name: str) -> None:
-    """Closed at once, counted once, and everybody else is served."""
+def test_malformed_request_closes_only_its_connection_and_is_counted_once(
+    log: LogServer, healthy: Any, name: str
+) -> None:
     before = log.fresh_status()
     with Wire(log.port) as wire:
         with contextlib.suppress(ConnectionError):
@@ -300,8 +295,7 @@ def test_malformed_bytes_end_their_connection_only(log: LogServer, healthy: Any,
 
 
 @pytest.mark.long
-def test_a_flood_of_malformed_requests_is_one_alarm(tmp_path: Path) -> None:
-    """500 of them: all counted, a handful logged."""
+def test_500_malformed_requests_raise_one_alarm_and_log_five_warnings(tmp_path: Path) -> None:
     with LogServer(tmp_path) as server:
         for number in range(500):
             with Wire(server.port) as wire, contextlib.suppress(ConnectionError):

@@ -1,6 +1,6 @@
-"""Requests of real clients, damaged in every way, against the real process: it never falls, hangs or grows.
+"""Send corrupted requests to a log process and check that it does not crash, hang or grow.
 
-What the clients send is recorded at their sockets; the damage is drawn with a seed, which a failure names.
+The original requests are recorded at the sockets of real clients. The corruption is random with a fixed seed.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ MIB = 1 << 20
 SEED = 20261125
 FRAMES = 4000
 LENGTHS = [0, 1, -1, -2, 127, 128, 2**15 - 1, -(2**15), 2**16, 2**31 - 1, -(2**31), 10**6]
-"""Numbers that are put where a length or a count may be."""
+"""Values that replace a possible length or count field."""
 
 
 @pytest.fixture(scope="module")
 def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogServer]:
-    """A log for hostile clients."""
+    """Yield a log with a short stall timeout and small buffers."""
     settings = {"client_stall_ms": round(2000 * PATIENCE), "incoming_bytes_max": 32 * MIB, "unsent_bytes_max": 32 * MIB}
     with LogServer(tmp_path_factory.mktemp("fuzz"), partitions_max=300, rebalance_delay_ms=10, **settings) as server:
         admin = KafkaAdminClient(bootstrap_servers=server.bootstrap)
@@ -51,7 +51,7 @@ def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogServer]:
 
 @pytest.fixture(scope="module")
 def recorded(log: LogServer) -> list[bytes]:
-    """Frames that kafka-python sent for an admin's, a producer's and a group's work, without their lengths."""
+    """Return the frames that kafka-python sends during `work()`, without their length prefixes."""
     sent: dict[int, bytearray] = {}
     plain = socket.socket.send
 
@@ -76,7 +76,7 @@ def recorded(log: LogServer) -> list[bytes]:
 
 
 def work(bootstrap: str) -> None:
-    """What uses most requests."""
+    """Run admin, producer and consumer operations that cover most request types."""
     admin = KafkaAdminClient(bootstrap_servers=bootstrap)
     fuzzed = NewTopic("fuzzed", 3, 1, topic_configs={"cleanup.policy": "delete"})
     admin.create_topics([fuzzed, NewTopic("doomed", 1, 1)])
@@ -108,7 +108,7 @@ def work(bootstrap: str) -> None:
 
 
 def damaged(chance: random.Random, frame: bytes) -> bytes:
-    """One frame with its length, damaged in one to four ways."""
+    """Return `frame` with a length prefix, corrupted in one to four ways."""
     data = bytearray(frame)
     lie = 0
     for _ in range(chance.randint(1, 4)):
@@ -138,7 +138,7 @@ def damaged(chance: random.Random, frame: bytes) -> bytes:
 
 
 def checked(log: LogServer) -> float:
-    """A round trip of a client that means well; the seconds it took."""
+    """Do a valid round trip and return the seconds it took."""
     began_s = time.monotonic()
     with Wire(log.port) as wire:
         wire.api_versions()
@@ -147,8 +147,9 @@ def checked(log: LogServer) -> float:
     return time.monotonic() - began_s
 
 
-def test_damaged_requests(log: LogServer, recorded: list[bytes], record_property) -> None:
-    """Thousands of them: the process stays, serves others, and none meets a mistake of the log."""
+def test_corrupted_requests_cause_no_internal_error_and_do_not_block_other_clients(
+    log: LogServer, recorded: list[bytes], record_property
+) -> None:
     chance = random.Random(SEED)
     kinds = {struct.unpack_from(">h", frame)[0] for frame in recorded}
     assert len(kinds) >= 18, sorted(kinds)
@@ -190,14 +191,14 @@ def test_damaged_requests(log: LogServer, recorded: list[bytes], record_property
 
 
 def batch_with(at: int, data: bytes) -> bytes:
-    """A record batch with other bytes at a place of its header."""
+    """Return a record batch with `data` written at position `at`."""
     batch = bytearray(make_batch([b"one", b"two"]))
     batch[at : at + len(data)] = data
     return bytes(batch)
 
 
 def sealed(at: int, data: bytes) -> bytes:
-    """The same with a checksum that fits."""
+    """Like `batch_with()`, but with a correct checksum."""
     batch = bytearray(batch_with(at, data))
     batch[17:21] = struct.pack(">I", crc32c.crc32c(bytes(batch[21:])))
     return bytes(batch)
@@ -222,8 +223,7 @@ BATCHES = {
 
 
 @pytest.mark.parametrize("name", BATCHES)
-def test_damaged_record_batches(log: LogServer, name: str) -> None:
-    """Each is refused with its error, takes no offset, and the connection goes on."""
+def test_corrupted_record_batch_gets_its_error_code_and_takes_no_offset(log: LogServer, name: str) -> None:
     batch, code = BATCHES[name]
     with Wire(log.port) as wire:
         before = wire.append("batches", [b"before"])
@@ -237,8 +237,7 @@ def test_damaged_record_batches(log: LogServer, name: str) -> None:
         assert wire.append("batches", [b"after"]) == before + 1
 
 
-def test_requests_of_most_elements_do_not_stop_others(log: LogServer, record_property) -> None:
-    """Texts without end, the largest arrays there may be, one topic named 10,000 times: answered or refused."""
+def test_metadata_request_with_huge_array_is_deduplicated_or_rejected(log: LogServer, record_property) -> None:
     name = b"batches"
     many = struct.pack(">i", 10_000) + (struct.pack(">h", len(name)) + name) * 10_000
     metadata = struct.pack(">hhihi", 3, 1, 7, -1, 10_000) + many[4:]
@@ -254,8 +253,7 @@ def test_requests_of_most_elements_do_not_stop_others(log: LogServer, record_pro
         record_property("log, largest requests and a round trip, s", time.monotonic() - began_s)
 
 
-def test_what_groups_hold_is_bounded(log: LogServer, record_property) -> None:
-    """Members with 3 MiB of metadata each, in groups of their own: beyond 64 MiB in all they are refused."""
+def test_join_group_is_rejected_beyond_64_mib_of_member_metadata(log: LogServer, record_property) -> None:
     kind = JoinGroupRequest.JoinGroupRequestProtocol
     codes: list[int] = []
     base = rss_bytes(log.product.pid)
@@ -277,8 +275,7 @@ def test_what_groups_hold_is_bounded(log: LogServer, record_property) -> None:
     record_property("log, 64 MiB of group metadata, MiB", grown / MIB)
 
 
-def test_each_request_in_each_version_is_answered(log: LogServer) -> None:
-    """Any request that is advertised has an answer that a client can read, also with nothing in it."""
+def test_empty_request_of_every_advertised_version_gets_a_decodable_response(log: LogServer) -> None:
     before = log.fresh_status()
     for key, (request_class, least, most) in SUPPORTED.items():
         response_class = getattr(codec, request_class.__name__.replace("Request", "Response"))
@@ -298,8 +295,7 @@ def test_each_request_in_each_version_is_answered(log: LogServer) -> None:
         assert after[name] == before[name]
 
 
-def test_each_other_request_is_closed(log: LogServer) -> None:
-    """Requests and versions that are not advertised, but for ApiVersions: the connection is closed, and counted."""
+def test_unadvertised_request_or_version_closes_the_connection_and_is_counted(log: LogServer) -> None:
     before = log.fresh_status()
     others = [(key, 0) for key in range(-1, 100) if key not in SUPPORTED]
     others += [(key, most + 1) for key, (_, _, most) in SUPPORTED.items() if key != 18]
@@ -312,8 +308,7 @@ def test_each_other_request_is_closed(log: LogServer) -> None:
 
 
 @pytest.mark.long
-def test_a_fetch_of_everything_is_bounded(log: LogServer) -> None:
-    """Whatever numbers it has in it: the most bytes, offsets and waits that fit into a request."""
+def test_fetch_with_extreme_sizes_offsets_and_waits_gets_a_response(log: LogServer) -> None:
     with Wire(log.port) as wire:
         offset = wire.append("well", [b"x" * 1000])
         assert wire.read("well", offset=offset, bytes_max=2**31 - 1, bytes_min=-(2**31), wait_ms=-1)

@@ -1,4 +1,4 @@
-"""Consumer groups on the embedded log: rebalances, a killed member, static membership, commits."""
+"""Test consumer groups on the embedded log: rebalances, killed members, static membership and commits."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ while True:
 
 @pytest.fixture(scope="module")
 def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogServer]:
-    """A log with one topic of four partitions."""
+    """Yield a log with one topic of four partitions."""
     with LogServer(tmp_path_factory.mktemp("log")) as server:
         admin = KafkaAdminClient(bootstrap_servers=server.bootstrap)
         admin.create_topics([NewTopic("t", PARTITIONS, 1)])
@@ -43,7 +43,7 @@ def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogServer]:
 
 
 def consumer_of(log: LogServer, group: str, instance: str | None = None) -> KafkaConsumer:
-    """A group consumer with short timeouts."""
+    """Return a group consumer with short timeouts."""
     return KafkaConsumer(
         "t",
         bootstrap_servers=log.bootstrap,
@@ -56,9 +56,9 @@ def consumer_of(log: LogServer, group: str, instance: str | None = None) -> Kafk
 
 
 def has(consumer: KafkaConsumer, partitions: int, timeout_s: float = DEADLINE_S) -> None:
-    """Poll until the consumer has that many partitions.
+    """Poll until the consumer is assigned that many partitions.
 
-    A poll that ends in the middle of a rebalance makes kafka-python join once more, so polls are long here.
+    The polls are long, because kafka-python joins again if a poll ends during a rebalance.
     """
 
     def assigned() -> bool:
@@ -69,13 +69,12 @@ def has(consumer: KafkaConsumer, partitions: int, timeout_s: float = DEADLINE_S)
 
 
 def member(log: LogServer, group: str, instance: str = "", session_ms: int = 1500) -> subprocess.Popen[str]:
-    """A member in a process of its own, so that it can be killed."""
+    """Start a group member in its own process, so that it can be killed."""
     command = [sys.executable, "-c", MEMBER, log.bootstrap, group, instance, str(session_ms)]
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
 
-def test_two_members_share_and_one_takes_over(log: LogServer) -> None:
-    """Two members get half each; when one is killed with kill -9 the other gets all after the session timeout."""
+def test_group_reassigns_partitions_of_a_killed_member(log: LogServer) -> None:
     first = consumer_of(log, "share")
     has(first, PARTITIONS)
     other = member(log, "share")
@@ -90,8 +89,7 @@ def test_two_members_share_and_one_takes_over(log: LogServer) -> None:
     first.close()
 
 
-def test_a_killed_static_member_is_back_before_anyone_notices(log: LogServer) -> None:
-    """Killed and started again within its session timeout it has its partitions at once, without a rebalance."""
+def test_static_member_restarted_within_its_session_gets_its_partitions_back(log: LogServer) -> None:
     first = consumer_of(log, "static", "one")
     has(first, PARTITIONS)
     other = member(log, "static", "two", session_ms=60_000)
@@ -117,16 +115,14 @@ def test_a_killed_static_member_is_back_before_anyone_notices(log: LogServer) ->
         first.close()
 
 
-def test_a_member_that_leaves_is_replaced_at_once(log: LogServer) -> None:
-    """Closing a consumer gives its partitions to the other without waiting for a timeout."""
+def test_group_reassigns_partitions_of_a_member_that_leaves(log: LogServer) -> None:
     with polled(consumer_of(log, "leave")) as first:
         with polled(consumer_of(log, "leave")) as second:
             until(lambda: shares([first, second]) == [PARTITIONS // 2, PARTITIONS // 2], what="half each")
         until(lambda: len(first.assignment()) == PARTITIONS, what="all of them")
 
 
-def test_commits_survive_kill_9(log: LogServer) -> None:
-    """A group's offsets are there after a restart of the log, and its next member goes on from them."""
+def test_committed_offsets_survive_sigkill_of_the_log(log: LogServer) -> None:
     producer = KafkaProducer(bootstrap_servers=log.bootstrap, acks="all")
     for number in range(10):
         producer.send("t", b"%d" % number, partition=0).get(10)
@@ -152,8 +148,7 @@ def test_commits_survive_kill_9(log: LogServer) -> None:
     second.close()
 
 
-def test_groups_are_listed_and_deleted(log: LogServer) -> None:
-    """An admin client sees a group, cannot delete it while it has members, and can afterwards."""
+def test_group_is_listed_and_can_be_deleted_only_when_empty(log: LogServer) -> None:
     admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)
     consumer = consumer_of(log, "listed")
     has(consumer, PARTITIONS)

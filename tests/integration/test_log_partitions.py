@@ -1,4 +1,4 @@
-"""Many partitions in one embedded log, and the limit on open files: what fits is served, the rest refused by name."""
+"""Test the embedded log with many partitions and with a low limit on open files."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TOPICS, PARTITIONS = 4, 250
 
 
 class LimitedLog(LogServer):
-    """A log that may have `files` open, and begins with a soft limit of `soft`."""
+    """A log with a hard limit of `files` open files and an initial soft limit of `soft`."""
 
     def __init__(self, directory: Path, files: int, soft: int, **settings: object) -> None:
         super().__init__(directory, **settings)
@@ -35,7 +35,7 @@ class LimitedLog(LogServer):
 
 
 class Waiting:
-    """Asks for the versions again and again in a thread, and keeps how long it waited at most."""
+    """A thread that sends ApiVersions requests in a loop and records the longest response time."""
 
     def __init__(self, port: int) -> None:
         self.longest_s = 0.0
@@ -61,7 +61,6 @@ class Waiting:
 
 @contextlib.contextmanager
 def admin_of(log: LogServer) -> Iterator[KafkaAdminClient]:
-    """An admin client."""
     client = KafkaAdminClient(bootstrap_servers=log.bootstrap)
     try:
         yield client
@@ -70,7 +69,7 @@ def admin_of(log: LogServer) -> Iterator[KafkaAdminClient]:
 
 
 def limit_of(pid: int) -> tuple[int, int]:
-    """Soft and hard limit on open files."""
+    """Return the soft and hard limits on open files of a process."""
     (line,) = [
         each
         for each in Path(f"/proc/{pid}/limits").read_text("ascii").splitlines()
@@ -80,8 +79,7 @@ def limit_of(pid: int) -> tuple[int, int]:
 
 
 @pytest.mark.long
-def test_a_thousand_partitions(tmp_path: Path, record_property) -> None:
-    """Records to each of 1,000 partitions come back from it, also after kill -9."""
+def test_log_with_1000_partitions_serves_every_record_before_and_after_sigkill(tmp_path: Path, record_property) -> None:
     names = [f"wide-{number}" for number in range(TOPICS)]
     everywhere = [TopicPartition(name, number) for name in names for number in range(PARTITIONS)]
     expected = {each: [b"%s %d %d" % (each.topic.encode(), each.partition, n) for n in range(3)] for each in everywhere}
@@ -129,7 +127,7 @@ def test_a_thousand_partitions(tmp_path: Path, record_property) -> None:
 
 
 def read_all(log: LogServer, everywhere: list[TopicPartition]) -> dict[TopicPartition, list[bytes]]:
-    """Three records of each partition, in their order."""
+    """Read three records from each partition and return their values in order."""
     found: dict[TopicPartition, list[bytes]] = {each: [] for each in everywhere}
     consumer = KafkaConsumer(bootstrap_servers=log.bootstrap, auto_offset_reset="earliest", max_poll_records=5000)
     try:
@@ -147,8 +145,7 @@ def read_all(log: LogServer, everywhere: list[TopicPartition]) -> dict[TopicPart
 
 
 @pytest.mark.long
-def test_too_few_files_are_known_at_the_start(tmp_path: Path) -> None:
-    """What fits into 200 files is served and no more is taken; the alarm says so. With fewer yet, it does not start."""
+def test_log_with_low_open_file_limit_lowers_its_limits_or_fails_to_start(tmp_path: Path) -> None:
     with LimitedLog(tmp_path, files=200, soft=100) as log, contextlib.ExitStack() as stack:
         (alarm,) = log.status()["alarms"]
         assert "limit on open files of 200 is below the 3064" in alarm

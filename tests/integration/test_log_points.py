@@ -1,4 +1,4 @@
-"""kill -9 at the log's seldom points: while topics change, and while a start tidies up what a crash or a disk left."""
+"""Kill the log at its rarely reached crash points: during topic changes and during recovery at startup."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ TOPIC_POINTS = {
     "log.topic.delete.before": "delete", "log.topic.delete.noted": "delete", "log.topic.delete.after": "delete",
     "log.topic.remove.before": "delete", "log.topic.remove.gone": "delete", "log.topic.remove.after": "delete",
 }  # fmt: skip
-"""Point -> the change of a topic that comes to it."""
+"""The topic change that reaches each crash point."""
 DONE, EXISTS, GONE, NO_MORE = 0, 36, 3, 37
-"""The protocol's codes: it was done now, or had been done before the log died."""
+"""Kafka error codes: success, or the change had already been made before the log was killed."""
 
 
 def create(name: str) -> tuple[Any, Any, int]:
-    """A topic of two partitions."""
+    """Build a request that creates a topic with two partitions."""
     topic = admin.CreateTopicsRequest.CreatableTopic(
         name=name, num_partitions=2, replication_factor=1, assignments=[], configs=[]
     )
@@ -41,14 +41,14 @@ def create(name: str) -> tuple[Any, Any, int]:
 
 
 def grow(name: str) -> tuple[Any, Any, int]:
-    """A third partition."""
+    """Build a request that adds a third partition."""
     topic = admin.CreatePartitionsRequest.CreatePartitionsTopic(name=name, count=3, assignments=None)
     request = admin.CreatePartitionsRequest(topics=[topic], timeout_ms=1000, validate_only=False)
     return request, admin.CreatePartitionsResponse, 1
 
 
 def delete(name: str) -> tuple[Any, Any, int]:
-    """No topic."""
+    """Build a request that deletes the topic."""
     return admin.DeleteTopicsRequest(topic_names=[name], timeout_ms=1000), admin.DeleteTopicsResponse, 3
 
 
@@ -56,7 +56,7 @@ CHANGES = {"create": create, "grow": grow, "delete": delete}
 
 
 def changed(log: EmbeddedLog, change: str, name: str) -> int:
-    """The code with which the log answers; ConnectionError when it dies."""
+    """Send a topic change and return the error code. Raise ConnectionError if the log dies."""
     request, response, version = CHANGES[change](name)
     with Wire(log.port) as wire:
         answer = wire.ask(frame(request, version), response, version)
@@ -65,7 +65,7 @@ def changed(log: EmbeddedLog, change: str, name: str) -> int:
 
 
 def commit(log: EmbeddedLog, name: str, partition: int, offset: int) -> None:
-    """As a consumer that assigns its partitions itself."""
+    """Commit an offset like a consumer with manually assigned partitions."""
     kind = OffsetCommitRequest.OffsetCommitRequestTopic
     each = kind.OffsetCommitRequestPartition(
         partition_index=partition, committed_offset=offset, committed_leader_epoch=-1, committed_metadata=""
@@ -80,28 +80,27 @@ def commit(log: EmbeddedLog, name: str, partition: int, offset: int) -> None:
 
 
 def values_of(log: EmbeddedLog, name: str, partition: int = 0) -> dict[int, bytes]:
-    """Offset -> value of all that the partition has."""
+    """Return all values of the partition by offset."""
     with closing(LogClient(log.bootstrap_servers)) as client:
         start, end = client.offsets(name, partition)
         return {record.offset: record.value for record in client.read(name, partition, start, end)}
 
 
 def committed(log: EmbeddedLog, name: str) -> dict[int, int]:
-    """What the group has committed of the topic, by partition."""
+    """Return the group's committed offsets by partition."""
     with closing(LogClient(log.bootstrap_servers)) as client:
         return client.committed_offsets(name).get(GROUP, {})
 
 
 def append(log: EmbeddedLog, name: str, values: list[bytes], partition: int = 0) -> int:
-    """The offset of the first of them."""
+    """Append `values` and return the offset of the first."""
     with Wire(log.port) as wire:
         return wire.append(name, values, partition)
 
 
 @pytest.mark.long
-def test_killed_while_a_topic_changes(tmp_path: Path) -> None:
-    """The change is there or is not; asked again it is done, and no other topic has noticed. A topic that is made anew
-    has nothing of the old one, commits of groups neither: they would go over its first records."""
+def test_topic_change_interrupted_by_sigkill_completes_on_retry(tmp_path: Path) -> None:
+    """A recreated topic must not inherit committed offsets, or consumers would skip its first records."""
     file = tmp_path / "crash"
     log = EmbeddedLog(tmp_path / "log", tmp_path / "run", "--upkeep-interval-ms", "200")
     log.process.environment = {"EDGEWATER_CRASH_POINT": f"@{file}"}
@@ -144,21 +143,21 @@ KEPT_FROM = BATCHES - 2
 
 
 def unfinished(folder: Path, _: Path) -> int:
-    """What compaction and a seal had begun; all records are there."""
+    """Leave partial files of compaction and segment indexing. Return the expected end offset."""
     for name in ("00000000000000000000.1.cleaned", "00000000000000000007.seal", "00000000000000000000.tmp"):
         (folder / name).write_bytes(b"half")
     return BATCHES
 
 
 def superseded(folder: Path, _: Path) -> int:
-    """A file that compaction has written beside the one in whose place it is."""
+    """Leave a compacted segment beside the segment it replaces. Return the expected end offset."""
     first = min(folder.glob("*.log"))
     shutil.copy(first, first.with_suffix(".1.log"))
     return BATCHES
 
 
 def deleted(folder: Path, before: Path) -> int:
-    """The first files are there again, though their records are deleted: the names were not synced."""
+    """Restore deleted segments, as if the directory had not been synced. Return the expected end offset."""
     present = {path.name for path in folder.glob("*.log")}
     old = sorted(path for path in before.glob("*.log") if path.name not in present)
     assert len(old) > 2, "one is missing between those that are back and those that stayed"
@@ -168,7 +167,7 @@ def deleted(folder: Path, before: Path) -> int:
 
 
 def aside(folder: Path, _: Path) -> int:
-    """A disk that has lost the end of the second file, though it was synced: the later ones follow nothing."""
+    """Truncate the second segment, as if the disk had lost synced data. Return the expected end offset."""
     segments = sorted(folder.glob("*.log"))
     with segments[1].open("r+b") as file:
         file.truncate(segments[1].stat().st_size - 1)
@@ -181,12 +180,12 @@ STARTS: dict[Callable[[Path, Path], int], tuple[str, ...]] = {
     deleted: ("log.start.deleted.before", "log.start.deleted.after"),
     aside: ("log.start.aside.before", "log.start.aside.after", "log.start.aside.after:3"),
 }
-"""What a start has to tidy up, and where those that try it die, one after the other."""
+"""For each kind of damage, the crash points at which successive recoveries are killed."""
 
 
 @pytest.fixture(scope="module")
 def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    """The directory of a log that has ended, with a topic of several files; and one whose first records are deleted."""
+    """Return two directories of a stopped log: before and after its first segments were deleted."""
     directory = tmp_path_factory.mktemp("stored")
     whole, shorter = directory / "whole", directory / "shorter"
     with EmbeddedLog(directory / "log", directory / "run", "--segment-bytes", str(SEGMENT_BYTES)) as log:
@@ -205,10 +204,9 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("left", STARTS, ids=lambda left: left.__name__)
-def test_killed_while_a_start_tidies_up(
+def test_log_killed_during_recovery_keeps_intact_records_and_reports_lost_data(
     tmp_path: Path, stored: tuple[Path, Path], left: Callable[[Path, Path], int]
 ) -> None:
-    """Each start goes on where the last one was: what is whole is read, and what the disk has lost is told."""
     log = EmbeddedLog(tmp_path / "log", tmp_path / "run", "--segment-bytes", str(SEGMENT_BYTES))
     shutil.copytree(stored[left is deleted], log.directory)
     folder = log.directory / "t-0"

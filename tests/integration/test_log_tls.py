@@ -1,4 +1,4 @@
-"""The embedded log with an identity: services work as without, and everybody else is told what is wrong."""
+"""Test the embedded log with TLS: services connect, and rejected clients learn the reason."""
 
 from __future__ import annotations
 
@@ -27,40 +27,38 @@ IDLE = 200
 
 @pytest.fixture(scope="module")
 def ca() -> Authority:
-    """Whom everybody trusts here."""
     return Authority()
 
 
 @pytest.fixture(scope="module")
 def own(ca: Authority, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    """Everybody's folder."""
+    """Return the identity folder of each client and server by name."""
     return identities(ca, tmp_path_factory.mktemp("identities"))
 
 
 @pytest.fixture(scope="module")
 def log(own: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedLog]:
-    """One log for all tests here."""
+    """Yield one TLS log for the whole module."""
     directory = tmp_path_factory.mktemp("log")
     with EmbeddedLog(directory / "log", directory / "run", "--identity", own["log"]) as server:
         yield server
 
 
-def test_rows_land_over_tls(own: dict[str, str], log: EmbeddedLog, tmp_path: Path) -> None:
-    """A device's batches come through bridge, log and worker into the lake, each row once."""
+def test_rows_reach_the_lake_once_through_a_tls_log(own: dict[str, str], log: EmbeddedLog, tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run") as mqtt:
         assert landed(tmp_path, mqtt.url, log.bootstrap_servers, own) == 150
 
 
 def refusal(servers: str, identity: str) -> str:
-    """What a client is told."""
+    """Return the error message of a client that fails to connect."""
     with pytest.raises(RetryError) as found, closing(LogClient(servers, identity=identity)):
         pass
     return str(found.value)
 
 
-def test_who_is_refused_is_told_why(ca: Authority, own: dict[str, str], log: EmbeddedLog, tmp_path: Path) -> None:
-    """An expired certificate, one of another authority, a device's, a log that nobody knows, and plain text;
-    the log's own words have the reason too."""
+def test_rejected_tls_client_and_log_both_report_the_reason(
+    ca: Authority, own: dict[str, str], log: EmbeddedLog, tmp_path: Path
+) -> None:
     servers = log.bootstrap_servers
     expired = ca.identity(tmp_path / "expired", "service:worker", expired=True)
     assert "our certificate has expired; issue a new one" in refusal(servers, str(expired))
@@ -69,7 +67,7 @@ def test_who_is_refused_is_told_why(ca: Authority, own: dict[str, str], log: Emb
     assert "set identity to that of a service" in refusal(servers, own["pump"])
     stranger = ca.identity(tmp_path / "stranger", "service:worker", trusts=Authority("another"))
     assert "its certificate was issued by an unknown CA" in refusal(servers, str(stranger))
-    # It tries again and again, and the log names five refusals of a kind a minute.
+    # The client keeps retrying, and the log reports only five rejections of one kind per minute.
     assert "requires TLS; set identity" in refusal(servers, "")
     words = log.process.tail()
     for reason in ("is not TLS", "its certificate has expired", "that of 'pump'", "it does not know our certificate's"):
@@ -92,8 +90,7 @@ def test_many_tls_connections_stay_open_and_are_served(own: dict[str, str], log:
         client.close()
 
 
-def test_a_log_without_an_identity(own: dict[str, str], tmp_path: Path) -> None:
-    """It speaks no TLS, says so to those who try, and does not listen where other machines reach it."""
+def test_log_without_certificate_rejects_tls_clients_and_a_public_host(own: dict[str, str], tmp_path: Path) -> None:
     with EmbeddedLog(tmp_path / "log", tmp_path / "run") as plain:
         assert "it speaks no TLS on this port; give both sides an identity" in refusal(
             plain.bootstrap_servers, own["worker"]

@@ -1,4 +1,4 @@
-"""The log's topics are checked on start: settings, and the rights of whoever asks."""
+"""Test the startup checks of the log topics' settings and ACLs."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ from tests.kit.services import EmbeddedLog
 from tests.kit.wait import until
 
 _CLUSTER = "kafka-cluster"
-# Controllers ask each other before they have read the ACLs, so they need a name of their own, a super user's;
-# clients and brokers are User:ANONYMOUS.
+# Controllers talk to each other before they have read the ACLs, so they need their own super user. Clients and brokers
+# are User:ANONYMOUS.
 _RIGHTS = """
 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT
 sasl.mechanism.controller.protocol=PLAIN
@@ -57,7 +57,7 @@ class _CheckedRights(Cluster):
 
 @contextmanager
 def changed(admin: Any, topic: str, key: str, value: str) -> Iterator[None]:
-    """A topic's setting, put back to what Edgewater gave it."""
+    """Change a topic setting temporarily."""
     resource = ConfigResource(ConfigResourceType.TOPIC, topic)
     before = admin.describe_configs([resource], config_filter="all")["topic"][topic][key]["value"]
     for setting in (value, before):
@@ -67,8 +67,7 @@ def changed(admin: Any, topic: str, key: str, value: str) -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_a_wrong_setting_is_named_and_put_right(tmp_path: Path) -> None:
-    """Each setting that loses records or their times, on a bridge's start and on a worker's."""
+def test_topic_check_names_an_unsafe_setting_and_passes_once_it_is_restored(tmp_path: Path) -> None:
     with EmbeddedLog(tmp_path / "log", tmp_path / "run") as log:
         ensure_topics(log.bootstrap_servers, 2)
         with closing(LogClient(log.bootstrap_servers)) as client:
@@ -87,7 +86,7 @@ def test_a_wrong_setting_is_named_and_put_right(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def rights(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Any]]:
-    """(bootstrap_servers, admin client) of a node of Kafka where everybody may do what no ACL forbids."""
+    """Yield (bootstrap_servers, admin client) for a Kafka node that allows everything that no ACL denies."""
     requires("kafka")
     cluster = _CheckedRights(tmp_path_factory.mktemp("rights"), KafkaSettings())
     try:
@@ -100,17 +99,17 @@ def rights(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Any]
 
 @contextmanager
 def taken(admin: Any, name: str, operation: ACLOperation) -> Iterator[None]:
-    """Take one right on one topic away, or on the cluster."""
+    """Deny one operation on a topic or on the cluster temporarily."""
     resource = ResourceType.CLUSTER if name == _CLUSTER else ResourceType.TOPIC
 
     def acls(kind: Any) -> list[Any]:
-        # With any ACL on a resource, what none of them allows is forbidden.
+        # Once a resource has an ACL, everything that no ACL allows is denied.
         rules = ((ACLOperation.ALL, ACLPermissionType.ALLOW), (operation, ACLPermissionType.DENY))
         made: Any = ResourcePattern
         return [kind("User:ANONYMOUS", "*", what, kept, made(resource, name)) for what, kept in rules]
 
     def in_force() -> int:
-        # A node's own authorizer follows the controller's answer a moment later.
+        # A node's authorizer is updated shortly after the controller responds.
         return sum(len(admin.describe_acls(each)[0]) for each in acls(ACLFilter))
 
     created = admin.create_acls(acls(ACL))
@@ -131,17 +130,16 @@ def _may_make_topics(servers: str) -> bool:
 
 @pytest.mark.real
 @pytest.mark.long
-def test_missing_rights_are_named(rights: tuple[str, Any], tmp_path: Path) -> None:
-    """Topic and operation, for what is created, asked, written and read; and a bridge that starts without one ends."""
+def test_missing_acl_raises_an_error_that_names_topic_and_operation(rights: tuple[str, Any], tmp_path: Path) -> None:
     servers, admin = rights
-    # Whoever may create on the cluster may create each topic.
+    # CREATE on the cluster allows creating any topic.
     with (
         taken(admin, _CLUSTER, ACLOperation.CREATE),
         taken(admin, LOG_TABLES, ACLOperation.CREATE),
         pytest.raises(StopError, match=f"not authorized to Create log topic {LOG_TABLES}"),
     ):
         ensure_topics(servers, 1)
-    # Topics are made by the controller, which has an authorizer of its own.
+    # The controller creates topics, and it has its own authorizer.
     until(lambda: _may_make_topics(servers), what="the right to make topics to be back")
     with closing(LogClient(servers)) as client, closing(LogProducer(servers)) as producer:
         for topic, operation, named in (

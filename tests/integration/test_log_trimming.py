@@ -1,4 +1,4 @@
-"""The log loses what everybody has written and nothing else, unless somebody says so; and then it is counted."""
+"""Test that the log deletes only records that are in the lake, and counts those that user-set retention deletes."""
 
 from __future__ import annotations
 
@@ -23,14 +23,13 @@ TRIMS_SOON = {"EDGEWATER_WORKER__LOG_KEPT_S": "0", "EDGEWATER_WORKER__UPKEEP_SHA
 
 
 def starts(servers: str) -> list[int]:
-    """The first offset of each partition."""
+    """Return the first offset of each partition."""
     with closing(LogClient(servers)) as client:
         return [client.offsets(LOG_BATCHES, n)[0] for n in range(PARTITIONS)]
 
 
 @pytest.mark.long
-def test_what_has_landed_goes_and_nothing_else(tmp_path: Path) -> None:
-    """Bridge and worker are killed on a log that has lost its beginning; each row lands once."""
+def test_bridge_and_worker_killed_on_a_trimmed_log_write_each_row_once(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         options = ("--checkpoint-interval-s", "0.1", "--checkpoint-records", "20")
         chain = ShardsChain(services, tmp_path, devices=12, options=options)
@@ -58,12 +57,12 @@ def _trim_and_kill(servers: str, chain: ShardsChain) -> None:
 
 @contextmanager
 def small_log(directory: Path, bytes_max: int) -> Iterator[tuple[EmbeddedLog, ShardsChain]]:
-    """A chain whose log loses at once what has written, and refuses appends at `bytes_max` (0: never)."""
+    """Yield a pipeline whose log is trimmed without delay and rejects appends at `bytes_max` (0 for no limit)."""
     run_dir = directory / "run"
     options = ("--segment-bytes", "16384", "--upkeep-interval-ms", "200", "--bytes-max", str(bytes_max))
     with EmbeddedMqtt(run_dir) as mqtt, EmbeddedLog(directory / "log", run_dir, *options) as log:
         services = Services(kind="embedded", directory=directory, mqtt=mqtt, log=log)
-        # The log is kept from the oldest checkpoint on: it must not be as old as the log.
+        # The log is retained from the oldest checkpoint on, so checkpoints must be frequent.
         chain = ShardsChain(services, directory, devices=12, options=("--checkpoint-records", "20"))
         chain.worker.environment = TRIMS_SOON
         with chain:
@@ -72,9 +71,7 @@ def small_log(directory: Path, bytes_max: int) -> Iterator[tuple[EmbeddedLog, Sh
 
 
 @pytest.mark.long
-def test_a_full_log_keeps_what_has_not_landed(tmp_path: Path) -> None:
-    """Without a worker the log fills up to `bytes_max`: it says so, devices keep what comes, and nothing is deleted;
-    with the worker back everything lands once."""
+def test_full_log_without_worker_deletes_nothing_and_drains_when_the_worker_returns(tmp_path: Path) -> None:
     with small_log(tmp_path, FULL_BYTES) as (log, chain):
         chain.worker.terminate()
         before = starts(log.bootstrap_servers)
@@ -93,9 +90,7 @@ def test_a_full_log_keeps_what_has_not_landed(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_what_a_limit_of_the_user_deletes_is_counted_and_told(tmp_path: Path) -> None:
-    """`retention.bytes` on the topic of batches deletes what the worker has not had: log and worker say how much, that
-    is what the lake lacks, and all else lands once."""
+def test_batches_deleted_by_user_retention_are_counted_in_worker_alarms(tmp_path: Path) -> None:
     with small_log(tmp_path, 0) as (log, chain):
         chain.worker.signal(signal.SIGSTOP)
         unread, servers = chain.ends(), log.bootstrap_servers
@@ -121,21 +116,21 @@ def test_what_a_limit_of_the_user_deletes_is_counted_and_told(tmp_path: Path) ->
 
 
 def _keep(servers: str, size: str) -> None:
-    """`retention.bytes` of the topic of batches; -1: no limit."""
+    """Set `retention.bytes` of the batches topic. -1 means no limit."""
     with closing(KafkaAdminClient(bootstrap_servers=servers)) as admin:
         limit = ConfigResource(ConfigResourceType.TOPIC, LOG_BATCHES, {"retention.bytes": size})
         admin.alter_configs([limit], incremental=True)
 
 
 def _told(chain: ShardsChain) -> list[int]:
-    """How many batches are lost, by the alarms in the worker's status: one for each partition."""
+    """Return the number of lost batches from each of the worker's alarms. There is one alarm per partition."""
     text = r"records were deleted before they were written; at most (\d+) batches are lost"
     alarms = (chain.worker.status() or {})["alarms"]
     return [int(count) for alarm in alarms for count in re.findall(text, alarm["text"])]
 
 
 def _lost(chain: ShardsChain) -> set[tuple[str, int]]:
-    """(device, seq) of the batches that the lake lacks; those that it has it has whole and once."""
+    """Return (device, seq) of the batches missing from the lake. Assert that the others are complete and unique."""
     with lake.open(chain.lake) as here:
         query = "SELECT device, seq, count(*) AS n FROM readings GROUP BY ALL"
         found = here.snapshot().query(query).arrow().to_pylist()

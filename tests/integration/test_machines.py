@@ -1,4 +1,4 @@
-"""The examples that ask machines, against simulated ones: Modbus and OPC UA."""
+"""Run the Modbus and OPC UA examples against simulated machines."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
 def example(name: str, machine: str, simulated: str, directory: Path) -> FunctionKit:
-    """The example as it is, but for the address of its machine."""
+    """Load an example with its machine's address replaced by `simulated`."""
     text = (EXAMPLES / name).read_text("utf-8")
     assert text.count(machine) == 1
     (directory / name).write_text(text.replace(machine, simulated))
@@ -27,7 +27,7 @@ def example(name: str, machine: str, simulated: str, directory: Path) -> Functio
 
 @contextmanager
 def power_meter(port: int, *values: float) -> Iterator[None]:
-    """It has these in its first input registers, two for each."""
+    """Run a Modbus server that has `values` in its first input registers, two registers per value."""
     from pymodbus.server import ModbusTcpServer
     from pymodbus.simulator import DataType, SimData, SimDevice
 
@@ -52,8 +52,7 @@ def power_meter(port: int, *values: float) -> Iterator[None]:
 
 
 @pytest.mark.story
-def test_a_power_meter_is_read_over_modbus(tmp_path: Path) -> None:
-    """Again when it was away; what it refuses is an error of that call."""
+def test_modbus_example_reads_values_reconnects_and_raises_on_error_response(tmp_path: Path) -> None:
     from pymodbus.exceptions import ConnectionException
 
     port = free_port()
@@ -70,8 +69,7 @@ def test_a_power_meter_is_read_over_modbus(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_press_is_read_over_opc_ua(tmp_path: Path) -> None:
-    """Again when its server was away."""
+def test_opc_ua_example_reads_values_and_reconnects_after_server_restart(tmp_path: Path) -> None:
     from asyncua import ua
     from asyncua.sync import Server, ThreadLoop
 

@@ -1,4 +1,4 @@
-"""Many bridges and workers, each a process of its own, that come, go, die and wake at any time: each row lands once."""
+"""Test that each row is written once while bridge and worker processes start, stop, die and pause."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ OPTIONS = ("--session-timeout-s", str(SESSION_S))
 
 
 def served(bridge: Product) -> frozenset[int]:
-    """The shards that a bridge says it serves; none while it does not run."""
+    """Return the shards in a bridge's status, or none if it is not running."""
     status = bridge.status() if bridge.alive else None
     text = (status or {}).get("shard_ranges", "")
     return parse_shards(text) if text else frozenset()
 
 
 def settled(bridges: list[Product], timeout_s: float = DEADLINE_S) -> list[frozenset[int]]:
-    """Wait until the bridges serve every shard once between them, each some; who serves which."""
+    """Wait until every shard has exactly one bridge and every bridge has a shard. Return each bridge's shards."""
     shares: list[frozenset[int]] = []
 
     def complete() -> bool:
@@ -48,7 +48,7 @@ def settled(bridges: list[Product], timeout_s: float = DEADLINE_S) -> list[froze
 
 
 def moved(before: list[frozenset[int]], after: list[frozenset[int]]) -> int:
-    """How many shards have another bridge."""
+    """Return the number of shards whose bridge changed."""
     return sum(
         next((n for n, share in enumerate(before) if shard in share), -1)
         != next((n for n, share in enumerate(after) if shard in share), -1)
@@ -57,14 +57,14 @@ def moved(before: list[frozenset[int]], after: list[frozenset[int]]) -> int:
 
 
 def flows(chain: ShardsChain, rows: int = 300) -> float:
-    """Seconds until `rows` more rows are in the lake."""
+    """Wait for `rows` more rows in the lake and return the seconds taken."""
     mark, began_s = chain.landed(), time.monotonic()
     until(lambda: chain.landed() >= mark + rows, what=f"{rows} more rows")
     return time.monotonic() - began_s
 
 
 def all_progress(chain: ShardsChain, timeout_s: float = DEADLINE_S) -> float:
-    """Seconds until every device is told that a batch more of its own is durable."""
+    """Wait until every device has another batch acknowledged and return the seconds taken."""
     before, began_s = [device.trimmed for device in chain.devices], time.monotonic()
     until(
         lambda: all(device.trimmed > was for device, was in zip(chain.devices, before, strict=True)), timeout_s,
@@ -74,7 +74,7 @@ def all_progress(chain: ShardsChain, timeout_s: float = DEADLINE_S) -> float:
 
 
 def _deleted(admin: KafkaAdminClient, group: str) -> bool:
-    """Whether the group is gone; a worker that ended a moment ago may still be in it."""
+    """Try to delete the group and return whether that worked. A worker that just exited may still be a member."""
     try:
         admin.delete_groups([group])
     except kafka_errors.NonEmptyGroupError:
@@ -83,8 +83,7 @@ def _deleted(admin: KafkaAdminClient, group: str) -> bool:
 
 
 @pytest.mark.long
-def test_bridges_come_and_go_and_about_one_in_n_shards_move(services: Services, tmp_path: Path) -> None:
-    """1, 2, 3 bridges, then kill -9 of one and SIGTERM of another; only what must move moves, and rows go on."""
+def test_bridge_joining_or_leaving_moves_only_its_share_of_shards(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         bridges = [chain.bridge]
         shares = settled(bridges)
@@ -113,8 +112,7 @@ def test_bridges_come_and_go_and_about_one_in_n_shards_move(services: Services, 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-def test_weights_share_out_the_shards(services: Services, tmp_path: Path) -> None:
-    """Weights 3, 1, 1: about three fifths for the first; a bridge of weight 0 serves none and is ready."""
+def test_bridges_get_shards_in_proportion_to_their_weights(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--weight", "3")) as chain:
         others = [chain.beside(chain.bridge_named(f"light-{n}", *OPTIONS, "--weight", "1")) for n in range(2)]
         idle = chain.beside(chain.bridge_named("idle", *OPTIONS, "--weight", "0"))
@@ -129,8 +127,7 @@ def test_weights_share_out_the_shards(services: Services, tmp_path: Path) -> Non
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-def test_two_bridges_own_a_shard_for_a_moment_and_a_paused_bridge_wakes(services: Services, tmp_path: Path) -> None:
-    """SIGSTOP beyond its session, another takes over, SIGCONT with messages and appends still in its hands."""
+def test_bridge_paused_beyond_its_session_resumes_without_duplicating_rows(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         second = chain.beside(chain.bridge_named("bridge-2", *OPTIONS))
         settled([chain.bridge, second])
@@ -151,8 +148,7 @@ def test_two_bridges_own_a_shard_for_a_moment_and_a_paused_bridge_wakes(services
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-def test_two_processes_of_one_name_do_not_go_on_together(services: Services, tmp_path: Path) -> None:
-    """The older ends with a sentence that says what to do; the newer serves on."""
+def test_older_bridge_exits_when_another_joins_with_the_same_name(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         twin = chain.bridge_named(chain.bridge.name, *OPTIONS, run_dir=tmp_path / "twin")
         chain.beside(twin)
@@ -166,27 +162,27 @@ def test_two_processes_of_one_name_do_not_go_on_together(services: Services, tmp
 
 
 def consumed(chain: ShardsChain) -> list[int]:
-    """The offset that the lake has of each partition."""
+    """Return the lake's offset for each partition."""
     partitions = (chain.worker.status() or {}).get("partitions", {})
     return [part["offset"] for _, part in sorted(partitions.items())]
 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-def test_a_device_offline_longer_than_anything_is_kept(services: Services, tmp_path: Path) -> None:
-    """All its records are landed and deleted from the log; the bridge that it comes back to is a new one. What it
-    sends again is known, what it has left is taken."""
+def test_device_offline_beyond_log_retention_is_deduplicated_by_a_new_bridge(
+    services: Services, tmp_path: Path
+) -> None:
     with ShardsChain(services, tmp_path, devices=4, options=OPTIONS) as chain:
         device = chain.devices[0]
         until(lambda: device.trimmed > 20, what="batches of the device")
         device.pause()
         flows(chain)
-        # It has not been told of its last batches: what it knew before is what it says now.
+        # Simulate a device that missed the acknowledgements of its last batches.
         device.trimmed = max(0, device.trimmed - 10)
         chain.quiet(others_of=device)
         until(lambda: consumed(chain) == chain.ends(), what="all that the log has to land")
         landed = chain.landed()
-        chain.bridge.terminate()  # writes checkpoints of all that it has
+        chain.bridge.terminate()  # This writes checkpoints for all its partitions.
         client = LogClient(services.bootstrap_servers)
         try:
             for partition, end in enumerate(chain.ends()):
@@ -205,8 +201,7 @@ def test_a_device_offline_longer_than_anything_is_kept(services: Services, tmp_p
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 @pytest.mark.long
-def test_group_offsets_reset(services: Services, tmp_path: Path) -> None:
-    """The worker group's offsets are deleted while no worker runs: the lake decides: nothing lands again."""
+def test_worker_writes_no_duplicates_after_its_group_offsets_are_deleted(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=8, options=OPTIONS) as chain:
         flows(chain)
         chain.worker.terminate()
@@ -227,8 +222,9 @@ def test_group_offsets_reset(services: Services, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_bridges_and_workers_are_started_and_ended_at_random(services: Services, tmp_path: Path, seed: int) -> None:
-    """Three bridges and three workers; each step ends or starts one of them, by kill -9 or SIGTERM."""
+def test_random_restarts_of_bridges_and_workers_write_each_row_once(
+    services: Services, tmp_path: Path, seed: int
+) -> None:
     choices = random.Random(seed)
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         bridges = [chain.bridge, *(chain.beside(chain.bridge_named(f"bridge-{n}", *OPTIONS)) for n in (2, 3))]
@@ -249,7 +245,7 @@ def test_bridges_and_workers_are_started_and_ended_at_random(services: Services,
                 done.append(f"end {one.name}")
             if not any(other.alive for other in group):
                 choices.choice(group).start()
-            time.sleep(choices.uniform(0, 1.5))  # what is tried is any moment
+            time.sleep(choices.uniform(0, 1.5))  # The next step happens at a random time.
         for one in (*bridges, *workers):
             if not one.alive:
                 one.start()

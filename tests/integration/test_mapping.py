@@ -1,5 +1,4 @@
-"""The mapping process between a real broker and a real log: what third-party devices publish deduplicates to the right
-rows."""
+"""Test that the mapping process turns messages from third-party devices into rows, with a real broker and log."""
 
 from __future__ import annotations
 
@@ -50,7 +49,7 @@ columns = { action = "string", counter = "int64" }
 
 
 def mapping(directory: Path, mqtt_url: str, log: EmbeddedLog | Any, *options: str, crash: str = "") -> Product:
-    """The process, not started."""
+    """Return a mapping process that has not been started."""
     config = directory / "edgewater.toml"
     config.write_text(CONFIG)
     run_dir = directory / "run"
@@ -63,17 +62,17 @@ def mapping(directory: Path, mqtt_url: str, log: EmbeddedLog | Any, *options: st
 
 
 def status(process: Product) -> dict[str, Any]:
-    """The latest status, empty before the first."""
+    """Return the latest status, or an empty dict before the first one."""
     return process.status() or {}
 
 
 def ready(process: Product) -> None:
-    """Wait until it takes messages."""
+    """Wait until the process accepts messages."""
     until(lambda: status(process).get("ready"), what=f"mapping ready\n{process.tail()}")
 
 
 def deduplicated(log: EmbeddedLog | Any) -> tuple[Counter[tuple[Any, ...]], list[tuple[str, str]], int]:
-    """(rows that the dedup state accepts, (topic, payload) of dead letters, producer sessions that were not closed)."""
+    """Return the log's deduplicated rows, its dead letters as (topic, payload), and the number of open sessions."""
     rows: Counter[tuple[Any, ...]] = Counter()
     letters, sessions = [], set()
     with closing(LogClient(f"{log.host}:{log.port}", client_id="checker")) as client:
@@ -101,8 +100,7 @@ def deduplicated(log: EmbeddedLog | Any) -> tuple[Counter[tuple[Any, ...]], list
 
 @pytest.mark.long
 @pytest.mark.story
-def test_messages_become_rows_and_dead_letters(services: Services) -> None:
-    """Each mapping takes its topics, two may take one; what cannot be read is a dead letter; the end is clean."""
+def test_mapping_turns_valid_messages_into_rows_and_invalid_ones_into_dead_letters(services: Services) -> None:
     process = mapping(services.directory, services.mqtt_url, services.log)
     with process, MqttClient(services.mqtt.host, services.mqtt.port, "devices") as devices:
         ready(process)
@@ -134,10 +132,9 @@ def test_messages_become_rows_and_dead_letters(services: Services) -> None:
 
 
 @pytest.mark.long
-def test_while_the_log_is_down_messages_wait_and_nothing_is_lost(
+def test_mapping_appends_each_row_once_after_a_log_outage(
     embedded_mqtt: EmbeddedMqtt, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
-    """Rows wait in the process up to its bound, then with the broker; each lands once when the log is back."""
     process = mapping(tmp_path, embedded_mqtt.url, embedded_log, "--delivery-timeout-s", "2")
     with process, MqttClient(embedded_mqtt.host, embedded_mqtt.port, "devices") as devices:
         ready(process)
@@ -157,10 +154,9 @@ def test_while_the_log_is_down_messages_wait_and_nothing_is_lost(
 
 
 @pytest.mark.parametrize("crash", ["mapping.append.before:3", "mapping.append.after:3", "mapping.puback.after"])
-def test_killed_anywhere_nothing_is_lost_that_a_session_holds(
+def test_mapping_killed_at_crash_point_loses_no_message_of_a_persistent_session(
     mosquitto: Mosquitto, embedded_log: EmbeddedLog, tmp_path: Path, crash: str
 ) -> None:
-    """Each row is there, also those published while the process is away; only unacknowledged ones are there twice."""
     process = mapping(tmp_path, mosquitto.url, embedded_log, crash=crash)
     with MqttClient(mosquitto.host, mosquitto.port, "devices") as devices:
         with process:
@@ -191,8 +187,9 @@ def test_killed_anywhere_nothing_is_lost_that_a_session_holds(
 
 
 @pytest.mark.long
-def test_a_shard_that_moves_is_followed(embedded_mqtt: EmbeddedMqtt, embedded_log: EmbeddedLog, tmp_path: Path) -> None:
-    """Messages come all the while; between OUT and IN nothing is acknowledged, and each row is deduplicated once."""
+def test_mapping_appends_each_row_once_while_its_shard_moves(
+    embedded_mqtt: EmbeddedMqtt, embedded_log: EmbeddedLog, tmp_path: Path
+) -> None:
     process = mapping(tmp_path, embedded_mqtt.url, embedded_log)
     servers, sessions = embedded_log.bootstrap_servers, Sessions("mapping")
     with process, MqttClient(embedded_mqtt.host, embedded_mqtt.port, "devices") as devices:
@@ -231,17 +228,16 @@ def test_a_shard_that_moves_is_followed(embedded_mqtt: EmbeddedMqtt, embedded_lo
 
 
 def taken_over(mosquitto: Mosquitto, client_id: str) -> None:
-    """Break a client's connection: come under its name, keeping its session, and leave without a word."""
+    """Break a client's connection by connecting with its id, keeping its session, and then dropping the socket."""
     with socket.create_connection((mosquitto.host, mosquitto.port), timeout=DEADLINE_S) as stranger:
         body = RawClient.text("MQTT") + bytes([4, 0, 0, 60]) + RawClient.text(client_id)
         stranger.sendall(bytes([0x10, len(body)]) + body)
         assert stranger.recv(4, socket.MSG_WAITALL) == b"\x20\x02\x01\x00"
 
 
-def test_a_connection_that_breaks_doubles_nothing(
+def test_mapping_recognizes_messages_redelivered_after_a_broken_connection(
     mosquitto: Mosquitto, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
-    """What the broker sends again while its rows are still on their way is recognised: taken over, each row once."""
     process = mapping(tmp_path, mosquitto.url, embedded_log, "--delivery-timeout-s", "2")
     with process, MqttClient(mosquitto.host, mosquitto.port, "devices") as devices:
         ready(process)
@@ -257,8 +253,9 @@ def test_a_connection_that_breaks_doubles_nothing(
     assert rows == Counter({("a", "readings", "mapping.numbers", "v", float(number)): 1 for number in range(50)})
 
 
-def test_a_retained_message_is_taken_once(mosquitto: Mosquitto, embedded_log: EmbeddedLog, tmp_path: Path) -> None:
-    """When the session begins; not again at each start of the process, though the broker sends it each time."""
+def test_mapping_does_not_repeat_a_retained_message_after_restart(
+    mosquitto: Mosquitto, embedded_log: EmbeddedLog, tmp_path: Path
+) -> None:
     with MqttClient(mosquitto.host, mosquitto.port, "devices") as devices:
         devices.publish("sensors/a/v", b"1", retain=True)
         process = mapping(tmp_path, mosquitto.url, embedded_log)
@@ -272,14 +269,12 @@ def test_a_retained_message_is_taken_once(mosquitto: Mosquitto, embedded_log: Em
     assert rows["a", "readings", "mapping.numbers", "w", 2.0] == 2
 
 
-def test_header_of_a_dead_letter_is_none() -> None:
-    """The value that the process appends is no message for any reader of the log."""
+def test_message_header_raises_decode_error_for_a_dead_letter() -> None:
     with pytest.raises(DecodeError):
         message_header(b"\x96" + bytes(200))
 
 
-def test_learn_listens_to_a_broker(mosquitto: Mosquitto) -> None:
-    """What the broker has retained comes as soon as the subscription stands."""
+def test_mapping_learn_previews_the_retained_messages_of_a_broker(mosquitto: Mosquitto) -> None:
     with MqttClient(mosquitto.host, mosquitto.port, "devices") as client:
         client.publish("zigbee2mqtt/lamp", b'{"brightness":215}', retain=True)
         client.publish("hut/temp", b"21.5", retain=True)

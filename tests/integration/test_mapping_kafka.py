@@ -1,4 +1,4 @@
-"""Mappings of Kafka topics: each record becomes rows once, whatever is killed, on both logs."""
+"""Test that mappings of Kafka topics turn each record into rows exactly once, also after kills."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ time = "at"
 
 
 def mapping(directory: Path, servers: str, *, crash: str = "", keys: str = "") -> Product:
-    """The process, not started."""
+    """Return a mapping process that has not been started."""
     config = directory / "edgewater.toml"
     config.write_text(CONFIG + keys)
     command = edgewater(
@@ -44,7 +44,7 @@ def mapping(directory: Path, servers: str, *, crash: str = "", keys: str = "") -
 
 
 def make_topic(servers: str, **tls: Any) -> None:
-    """With two partitions."""
+    """Create the source topic with two partitions."""
     with closing(KafkaAdminClient(bootstrap_servers=servers, **tls)) as admin:
         admin.create_topics({TOPIC: {"num_partitions": 2, "replication_factor": 1}})
 
@@ -57,7 +57,7 @@ class Plant:
         self.written = 0
 
     def write(self, count: int) -> None:
-        """So many records more, of three devices, each with its number."""
+        """Write `count` more numbered records, spread over three devices."""
         for number in range(self.written, self.written + count):
             self._producer.send(TOPIC, key=f"pump-{number % 3}".encode(), value=b'{"flow":%d}' % number)
         self.written += count
@@ -65,26 +65,24 @@ class Plant:
 
     @property
     def rows(self) -> Counter[tuple[Any, ...]]:
-        """What all records become."""
+        """The rows expected from all records written so far."""
         numbers = range(self.written)
         return Counter({(f"pump-{n % 3}", "readings", "mapping.plant", "flow", float(n)): 1 for n in numbers})
 
     def close(self) -> None:
-        """End."""
         self._producer.close()
 
 
 @contextmanager
 def plant(servers: str, **tls: Any) -> Iterator[Plant]:
-    """A topic, and who writes into it."""
+    """Create the source topic and yield its writer."""
     make_topic(servers, **tls)
     with closing(Plant(servers, **tls)) as found:
         yield found
 
 
 @pytest.mark.story
-def test_records_become_rows_once_with_pauses_and_without(services: Services) -> None:
-    """The topic is awaited with one message; what came while the process was away is taken, and nothing twice."""
+def test_kafka_mapping_waits_for_its_topic_and_maps_each_record_once_across_restart(services: Services) -> None:
     servers = services.bootstrap_servers
     process = mapping(services.directory, servers)
     with process:
@@ -108,8 +106,9 @@ def test_records_become_rows_once_with_pauses_and_without(services: Services) ->
 
 
 @pytest.mark.parametrize("crash", ["mapping.append.after:1", "mapping.append.after:2"])
-def test_killed_anywhere_each_record_becomes_rows_once(embedded_log: EmbeddedLog, tmp_path: Path, crash: str) -> None:
-    """Some batches of a chunk are in the log when the process dies, or all of them; the next one sends all again."""
+def test_kafka_mapping_killed_after_an_append_maps_each_record_once(
+    embedded_log: EmbeddedLog, tmp_path: Path, crash: str
+) -> None:
     servers = embedded_log.bootstrap_servers
     with plant(servers) as devices:
         devices.write(100)
@@ -125,8 +124,9 @@ def test_killed_anywhere_each_record_becomes_rows_once(embedded_log: EmbeddedLog
     assert deduplicated(embedded_log)[0] == devices.rows
 
 
-def test_a_kafka_of_its_own_speaks_tls(embedded_log: EmbeddedLog, tmp_path: Path) -> None:
-    """With the mapping's own identity; the log, which has the rows, speaks plain text."""
+def test_kafka_mapping_reads_a_separate_tls_cluster_with_its_own_certificate(
+    embedded_log: EmbeddedLog, tmp_path: Path
+) -> None:
     authority = Authority()
     server, own = (authority.identity(tmp_path / role, f"service:{role}") for role in ("log", "worker"))
     tls = {"security_protocol": "SSL", "ssl_context": client_context(own)}
@@ -143,8 +143,8 @@ def test_a_kafka_of_its_own_speaks_tls(embedded_log: EmbeddedLog, tmp_path: Path
 
 
 @pytest.mark.real
-def test_a_topic_is_read_without_what_was_aborted(kafka, monkeypatch):
-    """From the middle of a batch, in pieces that end in the middle of one, compressed or not."""
+def test_topic_reader_skips_aborted_transactions(kafka, monkeypatch):
+    """The read starts inside a batch, and its chunks end inside batches, both compressed and uncompressed."""
     monkeypatch.setattr("stream_jobs.kafka_client.topic_reader.RECORDS_MAX", 7)
     make_topic(kafka.bootstrap_servers)
     for first, compression, kept in [(0, "none", True), (20, "none", False), (40, "gzip", True), (60, "none", True)]:

@@ -1,4 +1,4 @@
-"""docs/monitoring.md on a running stack: what it shows is fetched as written, and read by those it is for."""
+"""Run the commands of docs/monitoring.md against a running stack and validate the files that it shows."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def boiler():
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The files of the page, and what its commands fetch from a stack whose rows have landed."""
+    """Yield a folder with the page's files and the downloads of its commands, from a stack that has written rows."""
     requires("curl")
     folder = tmp_path_factory.mktemp("monitoring")
     (folder / "boiler.py").write_text(FUNCTION)
@@ -64,8 +64,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.mark.story
 @pytest.mark.long
-def test_prometheus_takes_what_the_page_shows(folder: Path) -> None:
-    """Its configuration names the rules that were fetched; the rows of this stack were in the metrics."""
+def test_documented_prometheus_configuration_is_valid_and_names_the_fetched_rules(folder: Path) -> None:
     configuration = yaml.safe_load((folder / "prometheus.yml").read_text())
     (rules,) = configuration["rule_files"]
     assert yaml.safe_load((folder / rules).read_text())["groups"]
@@ -83,8 +82,7 @@ def test_prometheus_takes_what_the_page_shows(folder: Path) -> None:
 
 @pytest.mark.story
 @pytest.mark.long
-def test_grafana_takes_what_the_page_shows(folder: Path) -> None:
-    """The data source is of the kind that the dashboard asks for."""
+def test_documented_grafana_data_source_matches_the_dashboard_panels(folder: Path) -> None:
     (source,) = yaml.safe_load((folder / "edgewater-datasource.yml").read_text())["datasources"]
     dashboard = json.loads((folder / "edgewater-dashboard.json").read_text())
     assert {panel["datasource"]["type"] for panel in dashboard["panels"]} == {source["type"]}

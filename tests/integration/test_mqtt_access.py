@@ -1,4 +1,4 @@
-"""Who may do what where certificates are asked for: the same crossings at Mosquitto and at the embedded broker."""
+"""Test that Mosquitto and the embedded broker enforce the same access rules for client certificates."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ MAPPING = 'name = "home"\ntopic = "home/#"\ndevice = "{1}"\n'
 
 
 class Site:
-    """A broker with an identity, and clients by name."""
+    """A TLS broker and the credentials of its clients."""
 
     def __init__(self, kind: str, folder: Path) -> None:
         self.kind = kind
@@ -72,18 +72,18 @@ class Site:
             )  # fmt: skip
 
     def client(self, name: str, client_id: str = "", **options: object) -> MqttClient:
-        """Connected with the certificate of `name`, or its password."""
+        """Return a client connected with the certificate or password of `name`."""
         if name == SENSOR:
             return MqttClient(self.broker.host, self.plain_port, client_id or name, login=self.login, **options)  # type: ignore[arg-type]
         tls = client_context(self.identities[name])
-        # Mosquitto gives a client whose id has a wildcard only the rules of its name, too.
+        # Avoid wildcards in the client id, which affect how Mosquitto applies its ACL patterns.
         client_id = client_id or f"client of {name.replace('+', ' plus')}"
         return MqttClient(self.broker.host, self.broker.port, client_id, tls=tls, **options)  # type: ignore[arg-type]
 
 
 @pytest.fixture(scope="module", params=["embedded", pytest.param("mosquitto", marks=pytest.mark.real)])
 def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """One broker of each kind for all tests."""
+    """Yield one broker of each kind for the whole module."""
     if request.param == "mosquitto":
         requires("mosquitto")
     found = Site(request.param, tmp_path_factory.mktemp("site"))
@@ -92,8 +92,7 @@ def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         yield found
 
 
-def test_a_password_instead_of_a_certificate(site: Site) -> None:
-    """By TLS it opens the broker, to nobody without it."""
+def test_broker_accepts_client_without_certificate_only_with_a_valid_password(site: Site) -> None:
     tls = ssl.create_default_context(cafile=site.server / "authorities.pem")
     port = site.broker.port if site.kind == "embedded" else site.secure_port
     with MqttClient(site.broker.host, port, "plug", tls=tls, login=site.login) as plug:
@@ -107,7 +106,7 @@ def test_a_password_instead_of_a_certificate(site: Site) -> None:
 
 
 def topics_to_try(random_: random.Random) -> list[str]:
-    """Those that matter, and others put together from their levels."""
+    """Return the topics that the rules mention, plus random combinations of their levels."""
     devices = ["boiler", "pump"]
     found = [make(name) for make in (batch_topic, hello_topic, report_topic, ack_topic) for name in devices]
     others = ["x/y", "boiler/x", "service:new", "service:worker", "service:bridge"]
@@ -128,8 +127,7 @@ def topics_to_try(random_: random.Random) -> list[str]:
 
 
 @pytest.mark.story
-def test_brokers_do_what_the_rules_say(site: Site, seed: int) -> None:
-    """Every name publishes to many topics and listens to all of them: what arrives is what the function grants."""
+def test_broker_delivers_exactly_what_the_access_rules_grant(site: Site, seed: int) -> None:
     random_ = random.Random(seed)
     topics = topics_to_try(random_)
     with contextlib.ExitStack() as connected:
@@ -156,14 +154,11 @@ def test_brokers_do_what_the_rules_say(site: Site, seed: int) -> None:
 
 
 def has_received(client: MqttClient, messages: set[tuple[str, bytes]]) -> bool:
-    """Whether all of them came."""
     return messages <= set(client.received)
 
 
 @pytest.mark.story
-def test_no_device_crosses_into_another(site: Site) -> None:
-    """Foreign batches, hellos, reports, answers, wills and retained messages, and wildcard and shared subscriptions: of
-    each the broker lets nothing through, and the device goes on with its own."""
+def test_device_cannot_publish_to_or_read_the_topics_of_another_device(site: Site) -> None:
     own, foreign = b"own", b"foreign"
     with site.client("service:bridge") as bridge, site.client("boiler") as boiler, site.client("pump") as pump:
         for topic_filter in ("edgewater/batch/+/+", "edgewater/hello/+/+", "edgewater/report/+/+"):
@@ -204,8 +199,10 @@ def test_no_device_crosses_into_another(site: Site) -> None:
 
 
 def reported_and_apart(site: Site, broker: EmbeddedMqtt, boiler: MqttClient, pump: MqttClient) -> None:
-    """What the embedded broker has beyond Mosquitto: its status names who tried what, and one name's client id takes no
-    session from another's. (Mosquitto says the former in its log only, with log_type debug.)"""
+    """Assert that the embedded broker's status names denied clients, and that client ids are scoped by certificate.
+
+    Mosquitto does neither. It reports denials only in its log, with `log_type debug`.
+    """
     boiler.publish(hello_topic("pump"), b"")
 
     def tried() -> dict[str, str]:
@@ -219,8 +216,7 @@ def reported_and_apart(site: Site, broker: EmbeddedMqtt, boiler: MqttClient, pum
         assert pump.disconnects == 0
 
 
-def test_only_certificates_of_the_authority_come_in(site: Site, tmp_path: Path) -> None:
-    """None, one of another authority with the same name, and one that was taken back: each is turned away."""
+def test_broker_rejects_missing_foreign_and_revoked_certificates(site: Site, tmp_path: Path) -> None:
     nobody = ssl.create_default_context(cafile=str(site.server / "authorities.pem"))
     other = Authority("another").identity(tmp_path / "boiler", "boiler", trusts=site.authority)
     for tls in (nobody, client_context(other), client_context(site.identities["thief"])):
@@ -229,7 +225,7 @@ def test_only_certificates_of_the_authority_come_in(site: Site, tmp_path: Path) 
 
 
 def comes_in(site: Site, tls: ssl.SSLContext) -> bool:
-    """Whether a CONNECT is answered."""
+    """Return whether the broker accepts a CONNECT."""
     connect = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x00\x00\x04test"
     with socket.create_connection((site.broker.host, site.broker.port), timeout=DEADLINE_S) as plain:
         try:
@@ -240,8 +236,8 @@ def comes_in(site: Site, tls: ssl.SSLContext) -> bool:
             return False
 
 
-def test_a_certificate_taken_back_counts_while_the_broker_runs(site: Site) -> None:
-    """Mosquitto is told by SIGHUP, and keeps who is connected; the embedded broker looks by itself, and closes them."""
+def test_running_broker_rejects_a_newly_revoked_certificate(site: Site) -> None:
+    """Mosquitto needs SIGHUP and keeps existing connections. The embedded broker reloads by itself and closes them."""
     with site.client("retired") as retired:
         site.authority.revoke(site.server, site.identities["thief"], site.identities["retired"])
         if site.kind == "mosquitto":
@@ -252,9 +248,8 @@ def test_a_certificate_taken_back_counts_while_the_broker_runs(site: Site) -> No
             until(lambda: retired.disconnects > 0, what="the end of the connection")
 
 
-def test_the_local_port_gives_no_devices_rights(site: Site) -> None:
-    """Without a certificate, programs of this machine reach foreign devices' topics; at Mosquitto nothing else, and
-    with no name of their choice. At the embedded broker the port is for the stack's own parts, which do everything."""
+def test_local_port_reaches_edgewater_topics_only_on_the_embedded_broker(site: Site) -> None:
+    """The embedded broker's local port serves the stack's own services. Mosquitto's allows only third-party topics."""
     with MqttClient("127.0.0.1", site.local_port, "local") as local, site.client("service:bridge") as bridge:
         bridge.subscribe("edgewater/batch/+/+")
         local.subscribe("#")

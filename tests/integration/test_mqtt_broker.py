@@ -1,4 +1,4 @@
-"""The embedded MQTT broker with real clients; what any broker must do is asked of Mosquitto too."""
+"""Test the embedded MQTT broker with real clients. Tests of standard MQTT behavior also run against Mosquitto."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Broker = EmbeddedMqtt | Mosquitto
 
 @pytest.fixture(params=["embedded", pytest.param("mosquitto", marks=pytest.mark.real)])
 def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Broker]:
-    """A fresh broker, once embedded and once Mosquitto."""
+    """Yield a fresh embedded broker or Mosquitto."""
     if request.param == "embedded":
         with EmbeddedMqtt(tmp_path / "run") as embedded:
             yield embedded
@@ -38,13 +38,11 @@ def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Broker]:
 
 
 def client(broker: Broker, name: str, **options: object) -> MqttClient:
-    """A connected client."""
     return MqttClient(broker.host, broker.port, name, **options)  # type: ignore[arg-type]
 
 
 @pytest.mark.story
-def test_every_acknowledged_message_arrives_in_its_publishers_order(broker: Broker) -> None:
-    """QoS 1 messages of three publishers of 1 B to 200 KB arrive once each, each publisher's in order, bytes intact."""
+def test_qos_1_messages_arrive_once_and_intact_in_each_publishers_order(broker: Broker) -> None:
     sizes = [1, 100, 127, 128, 16_383, 16_384, 17_000, 200_000]
     with client(broker, "bridge") as subscriber:
         subscriber.subscribe("edgewater/batch/+/+")
@@ -66,8 +64,7 @@ def test_every_acknowledged_message_arrives_in_its_publishers_order(broker: Brok
         assert all(body[8:] == bytes([at]) * sizes[at % len(sizes)] for at, body in enumerate(mine))
 
 
-def test_a_second_client_of_the_same_id_takes_over(broker: Broker) -> None:
-    """The first client of an id is closed when a second one comes, and only the second one receives from then on."""
+def test_second_client_with_the_same_id_takes_over_and_closes_the_first(broker: Broker) -> None:
     with RawClient(broker.host, broker.port, "device") as first:
         first.subscribe("edgewater/ack/device")
         with client(broker, "device") as second, client(broker, "bridge") as bridge:
@@ -78,8 +75,7 @@ def test_a_second_client_of_the_same_id_takes_over(broker: Broker) -> None:
             assert second.disconnects == 0
 
 
-def test_a_taken_over_subscription_does_not_outlive_its_client(broker: Broker) -> None:
-    """A client that comes back with a clean session and does not subscribe again receives nothing."""
+def test_client_reconnecting_with_clean_session_loses_its_subscriptions(broker: Broker) -> None:
     with RawClient(broker.host, broker.port, "device") as first:
         first.subscribe("edgewater/ack/device")
     with client(broker, "device") as again, client(broker, "bridge") as bridge:
@@ -89,8 +85,7 @@ def test_a_taken_over_subscription_does_not_outlive_its_client(broker: Broker) -
         assert again.wait_received(1) == [("marker", b"end")]
 
 
-def test_retained_messages_come_with_the_subscription_until_cleared(broker: Broker) -> None:
-    """A retained message reaches a later subscriber of a matching filter, nobody else, and nobody after clearing."""
+def test_retained_message_reaches_new_matching_subscribers_until_cleared(broker: Broker) -> None:
     with client(broker, "publisher") as publisher, client(broker, "other") as other:
         publisher.publish("home/lamp", b"on", retain=True)
         other.subscribe("home/door")
@@ -106,8 +101,7 @@ def test_retained_messages_come_with_the_subscription_until_cleared(broker: Brok
             assert other.wait_received(1) == [("home/door", b"shut")]
 
 
-def test_the_will_is_published_when_a_client_breaks_off(broker: Broker) -> None:
-    """A client's will is published when its connection breaks, and not when it says goodbye."""
+def test_will_is_published_on_broken_connection_but_not_on_disconnect(broker: Broker) -> None:
     with client(broker, "watcher") as watcher:
         watcher.subscribe("gone/+")
         client(broker, "polite", will=("gone/polite", b"x")).close()
@@ -115,14 +109,12 @@ def test_the_will_is_published_when_a_client_breaks_off(broker: Broker) -> None:
         assert watcher.wait_received(1) == [("gone/crashed", b"y")]
 
 
-def test_a_silent_client_is_closed_after_its_keep_alive(broker: Broker) -> None:
-    """A client that sends nothing for one and a half times its keep-alive of 1 s is closed."""
+def test_idle_client_is_closed_after_its_keep_alive(broker: Broker) -> None:
     with RawClient(broker.host, broker.port, "silent", keep_alive_s=1) as silent:
         assert silent.closed()
 
 
-def test_levels_of_service_and_wildcards(broker: Broker) -> None:
-    """Messages of QoS 0, 1 and 2 arrive; + is one level, # the rest, and topics that do not match stay away."""
+def test_wildcard_subscriptions_receive_only_matching_topics_at_every_qos(broker: Broker) -> None:
     with client(broker, "subscriber") as subscriber, client(broker, "publisher") as publisher:
         subscriber.subscribe("a/+/c")
         subscriber.subscribe("b/#")
@@ -146,8 +138,7 @@ def test_messages_sent_one_at_a_time_each_arrive_once(broker: Broker, record_pro
     record_property("broker, a lone QoS 1 message, median, ms", 1000 * statistics.median(times))
 
 
-def test_a_packet_over_the_limit_costs_its_sender_the_connection(broker: Broker) -> None:
-    """A client that announces a packet of 2 MB is closed; the broker serves the others as before."""
+def test_oversized_packet_closes_only_its_senders_connection(broker: Broker) -> None:
     with client(broker, "good") as good, RawClient(broker.host, broker.port, "huge") as huge:
         good.subscribe("t")
         huge.socket.sendall(b"\x32" + b"\x80\x80\x7f" + huge.text("t") + bytes(64 * 1024))
@@ -166,8 +157,7 @@ def test_a_packet_over_the_limit_costs_its_sender_the_connection(broker: Broker)
         b"\x32\x05\x00\x01a\x00\x01hello",
     ],
 )
-def test_garbage_costs_its_sender_the_connection(embedded_mqtt: EmbeddedMqtt, data: bytes) -> None:
-    """Bytes that are no CONNECT are answered by closing, and the broker goes on."""
+def test_bytes_other_than_connect_close_only_their_connection(embedded_mqtt: EmbeddedMqtt, data: bytes) -> None:
     with socket.create_connection((embedded_mqtt.host, embedded_mqtt.port), timeout=DEADLINE_S) as stranger:
         stranger.sendall(data)
         stranger.shutdown(socket.SHUT_WR)
@@ -190,10 +180,10 @@ def test_garbage_costs_its_sender_the_connection(embedded_mqtt: EmbeddedMqtt, da
         (0x82, b"\x00\x01\x00\x09ab"),
     ],
 )
-def test_packets_against_the_protocol_close_the_connection(
+def test_packet_that_violates_the_protocol_closes_the_connection(
     embedded_mqtt: EmbeddedMqtt, first: int, body: bytes
 ) -> None:
-    """Wildcards or $ in a topic, wrong lengths, QoS 3, bad UTF-8 and a second CONNECT close the connection."""
+    """The cases are wildcards or $ in a topic, wrong lengths, QoS 3, invalid UTF-8, a CONNACK and a second CONNECT."""
     with RawClient(embedded_mqtt.host, embedded_mqtt.port, "bad") as bad:
         bad.send(first, body)
         assert bad.closed()
@@ -201,9 +191,7 @@ def test_packets_against_the_protocol_close_the_connection(
         good.publish("t", b"x")
 
 
-def test_a_slow_subscriber_holds_its_publishers_back_and_loses_nothing(tmp_path: Path) -> None:
-    """With a queue of 256 KB and a subscriber that reads slowly, 1,000 messages of 8 KB all arrive, and no more than
-    the queue's bound ever waits."""
+def test_slow_subscriber_applies_backpressure_and_loses_no_message(tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--queue-bytes-max", str(256 * 1024)) as broker:
         slow = RawClient(broker.host, broker.port, "slow")
         slow.subscribe("t", qos=0)
@@ -221,8 +209,7 @@ def test_a_slow_subscriber_holds_its_publishers_back_and_loses_nothing(tmp_path:
         slow.close()
 
 
-def test_a_subscriber_that_takes_nothing_is_cut_off(tmp_path: Path) -> None:
-    """A subscriber that stops reading is closed after stall_timeout_s, and its publisher gets through to the others."""
+def test_stalled_subscriber_is_closed_and_others_receive_every_message(tmp_path: Path) -> None:
     options = ["--queue-bytes-max", str(256 * 1024), "--stall-timeout-s", str(2 * PATIENCE)]
     with EmbeddedMqtt(tmp_path / "run", *options) as broker, client(broker, "awake") as awake:
         asleep = RawClient(broker.host, broker.port, "asleep")
@@ -238,8 +225,7 @@ def test_a_subscriber_that_takes_nothing_is_cut_off(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("executed")
-def test_the_queue_stays_bounded_with_many_publishers_and_nobody_reading(tmp_path: Path, record_property) -> None:
-    """Twenty publishers send as fast as they can to a subscriber that sleeps."""
+def test_queue_stays_bounded_with_many_publishers_and_a_stalled_subscriber(tmp_path: Path, record_property) -> None:
     queue_bytes_max = MqttSettings().queue_bytes_max
     with EmbeddedMqtt(tmp_path / "run", "--stall-timeout-s", "3600") as broker:
         asleep = RawClient(broker.host, broker.port, "asleep")
@@ -273,8 +259,7 @@ def test_the_queue_stays_bounded_with_many_publishers_and_nobody_reading(tmp_pat
     record_property("broker, 20 publishers and nobody reading, peak, MiB", peak_kib / 1024)
 
 
-def test_retained_messages_count_with_their_topics(tmp_path: Path) -> None:
-    """Of single bytes below long topics only as many are retained as the bound has room for; clearing makes room."""
+def test_retained_bytes_max_counts_topic_names_and_clearing_frees_space(tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--retained-bytes-max", "5000") as broker, client(broker, "one") as one:
         topics = [f"{number}/{'x' * 1000}" for number in range(10)]
         for topic in topics:
@@ -286,8 +271,7 @@ def test_retained_messages_count_with_their_topics(tmp_path: Path) -> None:
             assert [topic for topic, _ in late.wait_received(3)] == [topics[1], topics[2], "end"]
 
 
-def test_more_connections_than_allowed_are_closed(tmp_path: Path) -> None:
-    """With connections_max 2 a third client is closed at once, and may come when another has gone."""
+def test_broker_at_connections_max_rejects_clients_until_one_leaves(tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--connections-max", "2") as broker:
         first, second = (RawClient(broker.host, broker.port, name) for name in ("a", "b"))
         with pytest.raises((AssertionError, ConnectionError)):
@@ -298,8 +282,7 @@ def test_more_connections_than_allowed_are_closed(tmp_path: Path) -> None:
         second.close()
 
 
-def test_termination_does_not_wait_for_stalled_clients(tmp_path: Path, record_property) -> None:
-    """SIGTERM ends the broker with status 0 while a subscriber sleeps and a publisher waits."""
+def test_broker_with_stalled_clients_exits_0_on_sigterm(tmp_path: Path, record_property) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--queue-bytes-max", "65536", "--stall-timeout-s", "3600") as broker:
         asleep = RawClient(broker.host, broker.port, "asleep")
         asleep.subscribe("t")
@@ -315,8 +298,7 @@ def test_termination_does_not_wait_for_stalled_clients(tmp_path: Path, record_pr
         publisher.close()
 
 
-def test_a_killed_broker_comes_back_at_its_port(embedded_mqtt: EmbeddedMqtt) -> None:
-    """After kill -9 and a new start at the same port clients connect and messages pass."""
+def test_broker_restarted_after_sigkill_serves_on_the_same_port(embedded_mqtt: EmbeddedMqtt) -> None:
     for round_number in range(3):
         with client(embedded_mqtt, "client") as one:
             one.subscribe("t")
@@ -326,8 +308,7 @@ def test_a_killed_broker_comes_back_at_its_port(embedded_mqtt: EmbeddedMqtt) -> 
         embedded_mqtt.start()
 
 
-def test_many_clients_come_and_go(embedded_mqtt: EmbeddedMqtt) -> None:
-    """Two hundred clients that connect, subscribe and break off leave no connection and no waiting byte behind."""
+def test_200_dropped_clients_leave_no_connections_or_queued_bytes(embedded_mqtt: EmbeddedMqtt) -> None:
     for number in range(200):
         one = RawClient(embedded_mqtt.host, embedded_mqtt.port, f"client-{number % 7}")
         one.subscribe(f"edgewater/ack/client-{number}")

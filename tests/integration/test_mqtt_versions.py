@@ -1,4 +1,4 @@
-"""MQTT 3.1.1 and 5 against real brokers: agent, bridge and mapping connect with either, and say what is wrong."""
+"""Test the agent's, bridge's and mapping's connections with MQTT 3.1.1 and 5 against real brokers."""
 
 from __future__ import annotations
 
@@ -39,16 +39,15 @@ class Agent:
         self.connection.start()
 
     def event(self) -> Event:
-        """The next event."""
+        """Wait for the next event and return it."""
         return self.events.get(timeout=DEADLINE_S)
 
     def close(self) -> None:
-        """End it."""
         self.connection.close()
 
 
 def run_until(connection: MqttConnection, done: Callable[[], bool], what: str) -> None:
-    """Drive a connection as a loop would."""
+    """Drive the connection like an event loop until `done()` is true."""
 
     def turn() -> bool:
         connection.tick(time.monotonic())
@@ -61,7 +60,7 @@ def run_until(connection: MqttConnection, done: Callable[[], bool], what: str) -
 
 @contextmanager
 def bridge(url: str, version: str, filters: list[str]) -> Iterator[tuple[MqttConnection, list[tuple[str, bytes]]]]:
-    """A bridge's connection and what it received."""
+    """Yield a bridge connection and the list of messages it receives."""
     received: list[tuple[str, bytes]] = []
 
     def take(topic: str, payload: bytes) -> bool:
@@ -73,10 +72,9 @@ def bridge(url: str, version: str, filters: list[str]) -> Iterator[tuple[MqttCon
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_agent_and_bridge_exchange_messages_and_filters_change_while_connected(
+def test_agent_and_bridge_exchange_messages_and_changed_filters_survive_reconnect(
     mosquitto: Mosquitto, version: str
 ) -> None:
-    """Both ways; a filter added is heard, one given up is not, and after a reconnect it is the same."""
     with (
         bridge(mosquitto.url, version, ["edgewater/batch/1/+"]) as (connection, received),
         closing(Agent(mosquitto.url, version)) as agent,
@@ -101,8 +99,9 @@ def test_agent_and_bridge_exchange_messages_and_filters_change_while_connected(
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_mapping_session_is_kept_while_away(mosquitto: Mosquitto, version: str) -> None:
-    """What came while it was away comes, and what was not acknowledged comes again, marked as such."""
+def test_persistent_session_delivers_missed_and_unacknowledged_messages_on_reconnect(
+    mosquitto: Mosquitto, version: str
+) -> None:
     arrived: list[Arrival] = []
     kept: list[bool] = []
 
@@ -129,8 +128,7 @@ def test_a_mapping_session_is_kept_while_away(mosquitto: Mosquitto, version: str
     assert (again.payload, again.duplicate, new.payload) == (b"2", True, b"3")
 
 
-def test_the_embedded_broker_refuses_mqtt_5_and_it_is_said(embedded_mqtt: EmbeddedMqtt) -> None:
-    """It speaks 3.1.1; agent and bridge name the setting, and 3.1.1 works."""
+def test_embedded_broker_rejects_mqtt_5_and_clients_name_the_setting(embedded_mqtt: EmbeddedMqtt) -> None:
     with closing(Agent(embedded_mqtt.url, "5")) as agent:
         event = agent.event()
         assert isinstance(event, Disconnected)
@@ -145,7 +143,7 @@ def test_the_embedded_broker_refuses_mqtt_5_and_it_is_said(embedded_mqtt: Embedd
 
 
 def passwords(directory: Path, **users: str) -> str:
-    """A password file as `mosquitto_passwd` makes it."""
+    """Create a password file with `mosquitto_passwd` and return its path."""
     binary = shutil.which("mosquitto_passwd")
     assert binary is not None, "mosquitto_passwd comes with mosquitto"
     path = directory / "passwords"
@@ -156,7 +154,7 @@ def passwords(directory: Path, **users: str) -> str:
 
 
 def authority(directory: Path) -> dict[str, Path]:
-    """A certificate authority, and certificates of it for the broker and for a client `pump`."""
+    """Create a CA and certificates for the broker and the client `pump`. Return the files by name."""
     openssl = shutil.which("openssl")
     assert openssl is not None, "openssl comes with mosquitto's libssl"
 
@@ -178,8 +176,7 @@ def authority(directory: Path) -> dict[str, Path]:
 
 @pytest.mark.real
 @pytest.mark.parametrize("version", VERSIONS)
-def test_passwords_and_acl(tmp_path: Path, version: str) -> None:
-    """Without a name, or with a wrong password, nobody comes in; a device writes its own topics only."""
+def test_mosquitto_with_passwords_and_acl_rejects_bad_logins_and_foreign_topics(tmp_path: Path, version: str) -> None:
     requires("mosquitto")
     acl = tmp_path / "acl"
     acl.write_text(Access(rules()).text())
@@ -209,8 +206,9 @@ def test_passwords_and_acl(tmp_path: Path, version: str) -> None:
 @pytest.mark.story
 @pytest.mark.real
 @pytest.mark.parametrize("version", VERSIONS)
-def test_tls_and_client_certificates(tmp_path: Path, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A client that does not know the authority says so; one without certificate is refused where it is required."""
+def test_tls_connection_fails_with_unknown_ca_or_missing_client_certificate(
+    tmp_path: Path, version: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     requires("mosquitto")
     files = authority(tmp_path)
     tls = {"cert_file": str(files["server"]), "key_file": str(files["server-key"])}
@@ -236,8 +234,7 @@ def test_tls_and_client_certificates(tmp_path: Path, version: str, monkeypatch: 
 
 @pytest.mark.real
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_message_that_the_broker_does_not_take_is_named(tmp_path: Path, version: str) -> None:
-    """With MQTT 5 the agent knows the broker's limit and says both numbers; with 3.1.1 the broker hangs up."""
+def test_oversized_message_disconnects_the_agent_and_mqtt_5_names_the_limit(tmp_path: Path, version: str) -> None:
     requires("mosquitto")
     with Mosquitto(tmp_path / "m") as broker, closing(Agent(broker.url, version)) as agent:
         assert isinstance(agent.event(), Connected)

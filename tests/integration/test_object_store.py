@@ -1,4 +1,7 @@
-"""A lake in an object store (moto's): transactions as in a directory, through errors, lost answers and kills."""
+"""Test a lake in an object store (moto), with errors, lost responses and kills.
+
+Each test's bucket is named after the first 60 characters of its name and parameters, which must therefore be unique.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,7 @@ TRANSACTIONS = 3
 
 @pytest.fixture
 def store(moto: Moto, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Moto:
-    """The store, with an empty bucket `bucket_of(...)` of this test, and this process's variables naming it."""
+    """Create an empty bucket for this test, point the environment at the store, and return the store."""
     for name, value in moto.environment().items():
         monkeypatch.setenv(name, value)
     moto.make_bucket(_bucket(request))
@@ -56,7 +59,7 @@ def store(moto: Moto, request: pytest.FixtureRequest, monkeypatch: pytest.Monkey
 
 @pytest.fixture
 def place(store: Moto, request: pytest.FixtureRequest) -> str:
-    """Where a lake may be made."""
+    """Return the URL for a new lake."""
     return f"s3://{_bucket(request)}/site=a/lake"
 
 
@@ -67,7 +70,7 @@ def _bucket(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def proxy(store: Moto, seed: int, monkeypatch: pytest.MonkeyPatch) -> Iterator[FaultProxy]:
-    """A proxy in front of the store, without faults yet, that this process and those it starts will use."""
+    """Yield a fault-injecting proxy, initially without faults, that this process and its children use."""
     with FaultProxy(store.port, Faults(seed)) as server:
         monkeypatch.setenv("AWS_ENDPOINT_URL", server.endpoint)
         yield server
@@ -93,7 +96,7 @@ def _ended_well(writers: list[Forked], logs: Path) -> None:
 
 
 def _complete(place: str) -> None:
-    """Each writer's transactions are there once, and the log has a record for each number since its checkpoint."""
+    """Assert that each writer's transactions exist once and that the transaction log has no gaps."""
     with lake.open(place) as here:
         here._commits.publish()
         assert whole(here.snapshot()) == WRITERS * TRANSACTIONS
@@ -110,13 +113,12 @@ def _complete(place: str) -> None:
 
 
 def _storage(place: str) -> ObjectStorage:
-    from lake.stores.object_store import ObjectStorage  # obstore may be missing, which the fixture says
+    from lake.stores.object_store import ObjectStorage  # obstore may be missing; the fixture reports that.
 
     return ObjectStorage(StoreAddress.of(place, os.environ))
 
 
-def test_the_verbs(place: str) -> None:
-    """A name has one creator; what is not there is none; a folder's names are its own, over several pages."""
+def test_storage_creates_each_name_once_and_lists_reads_and_deletes(place: str) -> None:
     storage = _storage(place)
     storage.make_folders()
     assert storage.list("transactions/staging") == []
@@ -136,19 +138,17 @@ def test_the_verbs(place: str) -> None:
     assert "11.json" not in storage.list("t")
     assert storage.list("none") == []
     with pytest.raises(StopError, match="has a gap or half a file"):
-        storage.alone("t")  # nothing of a store is mended by deleting what comes after
+        storage.alone("t")  # An object store is never repaired by deleting later records.
 
 
-def test_the_clock_of_the_store(place: str) -> None:
-    """That of this machine here, to the second; asking twice leaves one object."""
+def test_clock_probe_measures_the_offset_and_leaves_one_object(place: str) -> None:
     storage = _storage(place)
     assert all(abs(storage.clock_ahead_s()) < 10 for _ in range(2))
     assert storage.list("transactions/staging") == ["clock"]
 
 
 @pytest.mark.parametrize("size", [0, 3_000, 21_000_000])
-def test_a_file_is_there_when_it_is_closed(place: str, size: int) -> None:
-    """Small ones go up at once, large ones in parts by way of the disk; read back they are the same."""
+def test_output_file_appears_only_when_closed(place: str, size: int) -> None:
     storage, content = _storage(place), random.Random(size).randbytes(size)
     with storage.open_output("tables/t/a.parquet") as output:
         for start in range(0, size, 1 << 20):
@@ -158,8 +158,9 @@ def test_a_file_is_there_when_it_is_closed(place: str, size: int) -> None:
     assert storage.read("tables/t/a.parquet") == content
 
 
-def test_a_file_left_by_an_error_is_nothing(store: Moto, place: str, request: pytest.FixtureRequest) -> None:
-    """Neither an object nor parts of one stay."""
+def test_output_file_abandoned_by_an_error_leaves_no_object(
+    store: Moto, place: str, request: pytest.FixtureRequest
+) -> None:
     output = _storage(place).open_output("tables/t/a.parquet")
     with suppress(ZeroDivisionError), output:
         output.write(bytes(30_000_000))
@@ -168,8 +169,7 @@ def test_a_file_left_by_an_error_is_nothing(store: Moto, place: str, request: py
     assert b"<Key>" not in store.listing(_bucket(request))
 
 
-def test_a_lost_answer_is_found_out(proxy: FaultProxy, place: str) -> None:
-    """A conditional put that took place though nobody heard of it: the name exists, and the log knows its own."""
+def test_commit_with_lost_response_is_recorded_once(proxy: FaultProxy, place: str) -> None:
     storage = _storage(place)
     proxy.faults.only, proxy.faults.lost, proxy.faults.times = "PUT", 1.0, 1
     assert not storage.create("transactions/x", b"mine", "test")
@@ -186,8 +186,7 @@ def test_a_lost_answer_is_found_out(proxy: FaultProxy, place: str) -> None:
         assert here.query("SELECT count(DISTINCT seq) AS n FROM readings").arrow().to_pylist() == [{"n": 4}]
 
 
-def test_an_answer_that_comes_too_late(proxy: FaultProxy, place: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A store that is silent for longer than a request may take is asked again."""
+def test_request_that_times_out_is_retried(proxy: FaultProxy, place: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.stores.object_store.REQUEST_TIMEOUT_S", 0.5)
     storage = _storage(place)
     proxy.faults = Faults(1, slow=1.0, slow_s=20, times=1)
@@ -197,17 +196,16 @@ def test_an_answer_that_comes_too_late(proxy: FaultProxy, place: str, monkeypatc
     assert proxy.counts["slow"] == 2
 
 
-def test_two_writers_that_met(proxy: FaultProxy, place: str) -> None:
-    """409 says that a put met another one: it is tried again, since none of the two need have taken place."""
+def test_conditional_put_is_retried_after_409(proxy: FaultProxy, place: str) -> None:
+    """A 409 means that two puts collided, and possibly neither took effect."""
     proxy.faults = Faults(1, only="PUT", refused=1.0, refusal=(409, "ConditionalRequestConflict"), times=2)
     assert _storage(place).create("transactions/x", b"mine", "test")
     assert proxy.counts["refused"] == 2
 
 
-def test_a_store_without_conditions_is_refused(
+def test_store_that_ignores_if_none_match_is_rejected_and_left_empty(
     proxy: FaultProxy, store: Moto, place: str, request: pytest.FixtureRequest
 ) -> None:
-    """A store that ignores If-None-Match cannot hold a lake, and nothing of one is left there."""
     proxy.faults.conditions = False
     with pytest.raises(
         StopError, match=r"cannot hold a lake: it took 9 of 9 puts .* use a store that knows conditional"
@@ -230,8 +228,9 @@ def test_a_store_without_conditions_is_refused(
         (501, "NotImplemented", "conditional puts"),
     ],
 )  # fmt: skip
-def test_what_a_person_has_to_do(proxy: FaultProxy, place: str, status: int, code: str, message: str) -> None:
-    """What the store refuses ends the process at once, with the next step and without a key."""
+def test_store_error_gives_advice_without_keys(
+    proxy: FaultProxy, place: str, status: int, code: str, message: str
+) -> None:
     proxy.faults.refused, proxy.faults.refusal = 1.0, (status, code)
     with pytest.raises(StopError, match=message) as caught:
         lake.open(place, create=True)
@@ -239,8 +238,7 @@ def test_what_a_person_has_to_do(proxy: FaultProxy, place: str, status: int, cod
     assert KEY_ID not in str(caught.value)
 
 
-def test_what_is_not_there(store: Moto, place: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No lake, no bucket, nobody at the endpoint: each says so."""
+def test_open_names_a_missing_lake_bucket_or_endpoint(store: Moto, place: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(StopError, match=r"there is no lake in s3://.*edgewater worker run --lake s3://"):
         lake.open(place)
     for create in (False, True):
@@ -252,8 +250,9 @@ def test_what_is_not_there(store: Moto, place: str, monkeypatch: pytest.MonkeyPa
         lake.open(place, create=True)
 
 
-def test_a_kill_within_an_upload(proxy: FaultProxy, store: Moto, place: str, request: pytest.FixtureRequest) -> None:
-    """kill -9 while parts are on their way: no object is there, and the lake goes on."""
+def test_kill_during_multipart_upload_leaves_no_object_and_a_usable_lake(
+    proxy: FaultProxy, store: Moto, place: str, request: pytest.FixtureRequest
+) -> None:
     fill(place, 0, 1)
     code = (
         "import sys; from tests.integration.test_object_store import _storage\n"
@@ -271,8 +270,7 @@ def test_a_kill_within_an_upload(proxy: FaultProxy, store: Moto, place: str, req
     assert whole(lake.open(place).snapshot()) == 2
 
 
-def test_the_log_of_a_table_stays_short(place: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a Delta checkpoint go the versions that nobody can have pinned any more, by the store's own times."""
+def test_delta_checkpoint_deletes_expired_log_versions(place: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.tables.delta._LOG_KEPT_BEYOND_SNAPSHOTS_S", -Parameters().snapshots_kept_s)
     with lake.open(place, create=True) as here:
         for seq in range(COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1):
@@ -282,8 +280,7 @@ def test_the_log_of_a_table_stays_short(place: str, monkeypatch: pytest.MonkeyPa
         assert len(here.snapshot().query("FROM readings")) == COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1
 
 
-def test_a_query_has_its_limits(proxy: FaultProxy, place: str) -> None:
-    """A store that takes its time does not hold a query beyond its time limit by more than one request."""
+def test_query_fails_on_slow_store_or_denied_access(proxy: FaultProxy, place: str) -> None:
     with lake.open(place, create=True) as here:
         here.commit({"readings": readings(6)})
         snapshot = here.snapshot()
@@ -305,8 +302,7 @@ def _command(*arguments: str) -> int:
 
 
 @pytest.mark.story
-def test_the_commands(place: str, capfd: pytest.CaptureFixture[str]) -> None:
-    """query, tables, log and status take the URL as --dir."""
+def test_lake_commands_accept_an_s3_url_as_dir(place: str, capfd: pytest.CaptureFixture[str]) -> None:
     with lake.open(place, create=True) as here:
         rows = readings(6)
         here.commit({"readings": rows, "readings_1m": partials_from(rows)})
@@ -324,8 +320,7 @@ def test_the_commands(place: str, capfd: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.story
 @pytest.mark.long
-def test_a_worker_lands_in_a_store(place: str, tmp_path: Path, seed: int) -> None:
-    """A worker with --lake s3://..., killed and started again, lands each row once."""
+def test_killed_worker_writes_each_row_once_to_s3(place: str, tmp_path: Path, seed: int) -> None:
     chain = Chain(tmp_path, place)
     try:
         rng = random.Random(seed)
@@ -344,14 +339,14 @@ def test_a_worker_lands_in_a_store(place: str, tmp_path: Path, seed: int) -> Non
 
 
 def _looked_at(writers: list[Forked], place: str) -> int:
-    """Take snapshots until the writers have ended, each of whole transactions and none behind another; how many."""
+    """Check that snapshots are atomic and monotonic until the writers exit. Return the number of snapshots."""
     looks, most = 0, 0
     here = until(lambda: _opened(place), what="a lake")
     while any(writer.poll() is None for writer in writers):
         seen = whole(here.snapshot())
         assert seen >= most
         looks, most = looks + 1, seen
-        time.sleep(0.2)  # the writers need the processor too
+        time.sleep(0.2)  # Leave CPU time for the writers.
     return looks
 
 
@@ -362,8 +357,9 @@ def _opened(place: str) -> lake.Lake | None:
 
 
 @pytest.mark.long
-def test_many_writers(store: Moto, place: str, tmp_path: Path) -> None:
-    """Four processes make and fill one lake; a reader sees whole transactions only, none is lost or double."""
+def test_concurrent_writers_commit_each_transaction_once_and_atomically(
+    store: Moto, place: str, tmp_path: Path
+) -> None:
     writers = _writers(place, store.endpoint, tmp_path)
     looks = _looked_at(writers, place)
     _ended_well(writers, tmp_path)
@@ -373,8 +369,9 @@ def test_many_writers(store: Moto, place: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_faults(proxy: FaultProxy, store: Moto, place: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Errors, slow answers, resets, and puts whose answers are lost: each transaction is there once all the same."""
+def test_writers_under_injected_faults_commit_each_transaction_once(
+    proxy: FaultProxy, store: Moto, place: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("AWS_ENDPOINT_URL", store.endpoint)
     proxy.faults.errors = proxy.faults.lost = proxy.faults.late = proxy.faults.reset = proxy.faults.slow = 0.04
     writers = _writers(place, proxy.endpoint, tmp_path)
@@ -388,8 +385,7 @@ def test_faults(proxy: FaultProxy, store: Moto, place: str, tmp_path: Path, monk
     )
 
 
-def test_upkeep_of_a_lake_in_a_store(place: str) -> None:
-    """Small objects are merged; an hour later the old ones and an orphan are gone; rows and snapshots hold."""
+def test_maintenance_merges_small_objects_and_later_deletes_old_ones(place: str) -> None:
     clock = ManualClock()
     with lake.open(place, create=True, clock=clock) as here:
         here._commits.prepare({"readings": readings(ROWS)})
@@ -413,8 +409,7 @@ def test_upkeep_of_a_lake_in_a_store(place: str) -> None:
 
 @pytest.mark.story
 @pytest.mark.usefixtures("store")
-def test_a_program_changes_several_tables_at_once(place: str) -> None:
-    """Transactions of people's own programs, snapshots at a time, and the doctor, as in a directory."""
+def test_multi_table_transactions_and_time_travel_work_in_a_store(place: str) -> None:
     with lake.open(place, create=True) as here:
         for first in (0, 3):
             with here.transaction() as t:

@@ -1,4 +1,4 @@
-"""Every page of the documentation, run as a reader would: the very commands and files that it shows."""
+"""Run the commands and files on every documentation page exactly as written."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ KAFKA = "$ edgewater kafka up"
     [pytest.param(page, marks=[pytest.mark.real] if KAFKA in page.read_text("utf-8") else []) for page in PAGES],
     ids=lambda page: str(page.relative_to(ROOT)),
 )
-def test_a_page_goes_through_as_written(page: Path, tmp_path: Path) -> None:
-    """Each file is written, each command ends as the page says, each script runs."""
+def test_documentation_page_runs_as_written(page: Path, tmp_path: Path) -> None:
     if "curl " in page.read_text("utf-8"):
         requires("curl")
     if "agent enroll" in page.read_text("utf-8"):
@@ -37,14 +36,12 @@ def test_a_page_goes_through_as_written(page: Path, tmp_path: Path) -> None:
     assert run_page(page, tmp_path, executed=page.name == "README.md") > 0
 
 
-def test_the_pages_that_people_start_with_are_run() -> None:
-    """The README, the tutorial and the pages for functions, jobs and queries have commands that the test above runs."""
+def test_introductory_pages_are_among_the_pages_that_are_run() -> None:
     names = {page.name for page in PAGES}
     assert {"README.md", "tutorial.md", "functions.md", "jobs.md", "query.md"} <= names
 
 
-def test_blocks_are_found_with_their_lines() -> None:
-    """Files, scripts and commands are told apart, and each knows its place."""
+def test_code_blocks_are_parsed_with_titles_commands_and_line_numbers() -> None:
     page = "text\n\n```python title=a.py\nx = 1\n```\n<!-- until: 3 -->\n```sh\n$ echo 3\n3\n$ false  # exits 1\n```\n"
     first, second = blocks_of(page)
     assert (first.title, first.text, first.line) == ("a.py", "x = 1\n", 4)
@@ -53,8 +50,7 @@ def test_blocks_are_found_with_their_lines() -> None:
 
 
 @pytest.mark.slow
-def test_a_page_that_lies_fails(tmp_path: Path) -> None:
-    """A command with another status than the page says is a failure that names page and line."""
+def test_run_page_fails_with_page_and_line_on_unexpected_exit_status(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("```sh\n$ exit 3\n```\n")
     with pytest.raises(AssertionError, match=r"page\.md:2: exit 3"):
@@ -63,8 +59,7 @@ def test_a_page_that_lies_fails(tmp_path: Path) -> None:
     assert run_page(page, tmp_path) == 2
 
 
-def test_a_background_command_that_ends_fails(tmp_path: Path) -> None:
-    """A server that the page leaves running must run."""
+def test_run_page_fails_when_a_background_command_exits(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("```sh background\n$ edgewater up --no-such-option\n```\n")
     with pytest.raises(AssertionError, match="ended with 2"):

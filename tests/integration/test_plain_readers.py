@@ -1,8 +1,8 @@
-"""Every table of a lake as readers see it that know Delta only: deltalake, Polars, DuckDB, pyarrow and Spark.
+"""Read every lake table with standard Delta readers: deltalake, Polars, DuckDB, pyarrow and Spark.
 
-The lake is landed by a worker process and changed by a program's own transactions: small files that were merged, rows
-overwritten and deleted, columns that came later and columns that became wider, partial rows folded. Expected are the
-rows that were written, as the test keeps them, and for tables that Edgewater makes, what its own queries say.
+A worker process fills the lake, and user transactions change it. It has compacted files, overwritten and deleted rows,
+added and widened columns, and merged partial aggregates. The expected rows are those that the test wrote or, for tables
+that Edgewater creates, the results of its own queries.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ VALUES: dict[str, list[Any]] = {
 
 
 class Made(NamedTuple):
-    """The lake's folder, what `kinds` has, and a snapshot of before the last changes: its number and versions."""
+    """The lake's folder, the rows of `kinds`, and the number and table versions of an earlier snapshot."""
 
     folder: Path
     kinds: list[dict[str, Any]]
@@ -84,7 +84,7 @@ def _kinds(index: int) -> dict[str, Any]:
 
 
 def _motors(device: str, seq: int, *, old: bool) -> bytes:
-    """A batch of stream `motors`: old devices send whole numbers, new ones fractions and a column more."""
+    """Encode a batch of the stream `motors`. Old devices send integers; new ones send floats and an extra column."""
     columns = [timestamps("ts", [NOW_US + seq, None]), strings("state", ["on", None])]
     columns += (
         [integers("load", [seq, -seq])] if old else [floats("load", [seq + 0.5, None]), booleans("hot", [True, False])]
@@ -94,11 +94,11 @@ def _motors(device: str, seq: int, *, old: bool) -> bytes:
 
 
 def _landed(chain: Chain) -> None:
-    """Readings, a stream of which one device sends newer rows, a gap, and what cannot land: by a worker."""
+    """Have a worker write readings, a stream whose schema changes, a gap and a dead letter."""
     with chain.worker() as worker:
         worker.ready()
         for seq in range(1, 13):
-            # One transaction after the other, so that there are small files to merge.
+            # Wait for each transaction, so that there are small files to compact.
             for device in DEVICES:
                 motors = seq % 3 == 0
                 old = device != "dev-2" or seq < 6
@@ -121,7 +121,7 @@ def _landed(chain: Chain) -> None:
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Made:
-    """The lake."""
+    """Build the lake that the module's tests read."""
     chain = Chain(tmp_path_factory.mktemp("plain"))
     try:
         _landed(chain)
@@ -147,7 +147,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Made:
 
 
 def _expected(made: Made, table: str, at: int | None = None) -> list[dict[str, Any]]:
-    """What Edgewater's own query says; of partial rows, the parts."""
+    """Return a table's rows as Edgewater reads them. For `readings_1m`, return the unmerged partial rows."""
     with lake.open(made.folder) as here:
         name = f"{table}_partials" if table == "readings_1m" else table
         rows: list[dict[str, Any]] = here.snapshot(at).query(f"FROM {name}").arrow().to_pylist()
@@ -155,8 +155,7 @@ def _expected(made: Made, table: str, at: int | None = None) -> list[dict[str, A
 
 
 @pytest.mark.long
-def test_the_lake_is_what_it_shall_be(made: Made) -> None:
-    """What the other tests compare with: every kind of change has taken place, no row is missing."""
+def test_fixture_lake_contains_every_kind_of_change_and_all_rows(made: Made) -> None:
     with lake.open(made.folder) as here:
         found = here.snapshot()
         assert set(TABLES) <= set(found.tables)
@@ -182,7 +181,7 @@ def test_the_lake_is_what_it_shall_be(made: Made) -> None:
 
 
 def chain_rows(made: Made) -> list[tuple[str, int, float | None]]:
-    """(device, seq, load) of `motors`."""
+    """Return (device, seq, load) for each row of `motors`."""
     return sorted(((row["device"], row["seq"], row["load"]) for row in _expected(made, "motors")), key=repr)
 
 
@@ -190,16 +189,14 @@ def chain_rows(made: Made) -> list[tuple[str, int, float | None]]:
 @pytest.mark.long
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize("reader", READERS)
-def test_a_plain_reader_has_the_same_rows(made: Made, reader: str, table: str) -> None:
-    """Each table, each type, each value."""
+def test_delta_reader_returns_the_same_rows_as_edgewater(made: Made, reader: str, table: str) -> None:
     found = counted(READERS[reader](made.folder / table_folder(table), None))
     assert found == counted(_expected(made, table))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("reader", READERS)
-def test_a_plain_reader_goes_back_in_time(made: Made, reader: str) -> None:
-    """To the versions that one of Edgewater's snapshots names: all tables then are of one moment."""
+def test_delta_reader_at_snapshot_versions_returns_the_rows_of_that_snapshot(made: Made, reader: str) -> None:
     rows = {
         table: counted(READERS[reader](made.folder / table_folder(table), made.versions[table])) for table in TABLES
     }
@@ -209,19 +206,17 @@ def test_a_plain_reader_goes_back_in_time(made: Made, reader: str) -> None:
 
 
 @pytest.mark.long
-def test_all_parquet_files_of_a_folder_are_not_the_table(made: Made) -> None:
-    """Files that were merged or replaced stay for an hour: who reads `*.parquet` has rows twice, as the page says."""
+def test_table_folder_keeps_replaced_parquet_files_after_changes(made: Made) -> None:
     folder = made.folder / table_folder("kinds")
     assert len(list(folder.glob("*.parquet"))) > len(files_of(folder, None))
 
 
-def test_a_plain_reader_may_see_one_table_ahead_of_another(tmp_path: Path) -> None:
-    """While a transaction is applied; Edgewater's own readers see it in all its tables or in none."""
+def test_half_applied_transaction_is_visible_to_delta_readers_but_not_to_edgewater(tmp_path: Path) -> None:
     with lake.open(tmp_path, create=True) as here:
         here.commit({"a": pa.table({"n": [1]}), "b": pa.table({"n": [1]})})
         number = here._commits.commit(here._commits.prepare({"a": pa.table({"n": [2]}), "b": pa.table({"n": [2]})}))
         record = next(record for record, _ in here._commits.records() if record.number == number)
-        # The first half of applying it, as whoever is killed there leaves it.
+        # Apply the transaction to one table only, as a process killed halfway would.
         log = DeltaLog(here._commits._storage, table_folder("a"), here.lake_id, 3600)
         schema = here.snapshot().columns("a")
         log.commit(schema, {number: record.body.changes["a"]}, number, record.at_us // 1000)  # type: ignore[union-attr]
@@ -244,9 +239,7 @@ SPARK_TYPES = {
 @pytest.mark.long
 @pytest.mark.real
 @pytest.mark.timeout(1000)
-def test_spark_has_the_same_rows(made: Made, tmp_path: Path) -> None:
-    """PySpark with Delta's jars: every table now, and some at the versions of one earlier snapshot; it changes nothing
-    in the lake, which goes on."""
+def test_spark_reads_current_and_earlier_rows_without_changing_the_lake(made: Made, tmp_path: Path) -> None:
     requires("spark")
     logs = sorted(path for path in made.folder.rglob("*") if path.is_file())
     wanted: dict[str, tuple[Path, int | None]] = {table: (made.folder / table_folder(table), None) for table in TABLES}

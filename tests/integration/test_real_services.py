@@ -1,4 +1,4 @@
-"""Apache Kafka and Mosquitto as the kit and `edgewater kafka run` start them."""
+"""Test Apache Kafka and Mosquitto as started by the test kit and `edgewater kafka run`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.kit.wait import DEADLINE_S, until
 
 
 def create_topic(servers: str, name: str, replicas: int = 1) -> None:
-    """A topic of one partition."""
+    """Create a topic with one partition."""
     admin = KafkaAdminClient(bootstrap_servers=servers)
     admin.create_topics([NewTopic(name, 1, replicas)])
     admin.close()
@@ -37,7 +37,7 @@ def produce(servers: str, topic: str, values: list[bytes]) -> None:
 
 
 def consume(servers: str, topic: str, count: int) -> list[bytes]:
-    """The first `count` values of a topic."""
+    """Return the first `count` values of a topic."""
     consumer = KafkaConsumer(
         bootstrap_servers=servers, consumer_timeout_ms=DEADLINE_S * 1000, auto_offset_reset="earliest"
     )
@@ -52,15 +52,14 @@ def consume(servers: str, topic: str, count: int) -> list[bytes]:
 
 
 def alive(pid: int) -> bool:
-    """Whether a process runs (a zombie does not)."""
+    """Return whether a process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
     except FileNotFoundError:
         return False
 
 
-def test_kafka_keeps_acknowledged_records_over_kill_9(kafka: Kafka) -> None:
-    """After kill -9 of node and starter the same directory serves the same records at the same port."""
+def test_kafka_keeps_acknowledged_records_and_its_port_after_sigkill(kafka: Kafka) -> None:
     create_topic(kafka.bootstrap_servers, "kept")
     produce(kafka.bootstrap_servers, "kept", [b"1", b"2"])
     port, node = kafka.port, int(kafka.status()["pids"]["1"])
@@ -72,15 +71,13 @@ def test_kafka_keeps_acknowledged_records_over_kill_9(kafka: Kafka) -> None:
     assert consume(kafka.bootstrap_servers, "kept", 3) == [b"1", b"2", b"3"]
 
 
-def test_kafka_ends_on_sigterm_with_its_nodes(kafka: Kafka) -> None:
-    """SIGTERM: status 0, and no Java process left."""
+def test_kafka_run_exits_0_and_stops_its_nodes_on_sigterm(kafka: Kafka) -> None:
     node = int(kafka.status()["pids"]["1"])
     assert kafka.process.terminate() == 0
     assert not alive(node)
 
 
-def test_kafka_makes_no_topic_by_itself(kafka_session: Kafka) -> None:
-    """A producer to a topic that nobody created gets an error, not a topic."""
+def test_kafka_does_not_auto_create_an_unknown_topic(kafka_session: Kafka) -> None:
     producer = KafkaProducer(bootstrap_servers=kafka_session.bootstrap_servers, max_block_ms=2000)
     with pytest.raises(KafkaError):
         producer.send("misspelt", b"x").get(5)
@@ -91,8 +88,10 @@ def test_kafka_makes_no_topic_by_itself(kafka_session: Kafka) -> None:
 
 
 @pytest.mark.real
-def test_a_cluster_id_that_begins_with_a_dash_is_an_id(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One random id in 64 looks like an option to Kafka's formatter; the node starts all the same."""
+def test_kafka_starts_with_a_cluster_id_that_begins_with_a_dash(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One random id in 64 looks like an option to Kafka's storage formatter."""
     requires("kafka")
     monkeypatch.setattr(cluster.uuid, "uuid4", lambda: uuid.UUID(bytes=b"\xfb" + bytes(15)))
     made = cluster.Cluster(tmp_path, cluster.KafkaSettings())
@@ -103,8 +102,7 @@ def test_a_cluster_id_that_begins_with_a_dash_is_an_id(tmp_path: Path, monkeypat
 
 @pytest.mark.long
 @pytest.mark.real
-def test_three_nodes_survive_the_loss_of_one(tmp_path: Path) -> None:
-    """With replication 3 and a node killed, acknowledged records are there and new ones are accepted."""
+def test_three_node_kafka_keeps_and_accepts_records_after_one_node_is_killed(tmp_path: Path) -> None:
     requires("kafka")
     with Kafka(tmp_path / "kafka", tmp_path / "run", "--nodes", "3", "--heap-mib", "256") as cluster:
         servers = cluster.bootstrap_servers
@@ -121,8 +119,7 @@ def test_three_nodes_survive_the_loss_of_one(tmp_path: Path) -> None:
         assert consume(rest, "replicated", 2) == [b"1", b"2"]
 
 
-def test_mosquitto_comes_back_at_its_port(mosquitto: Mosquitto) -> None:
-    """After kill -9 the same port serves again, and nothing of before is kept."""
+def test_mosquitto_restarts_on_the_same_port_without_retained_messages(mosquitto: Mosquitto) -> None:
     with MqttClient(mosquitto.host, mosquitto.port, "one") as one:
         one.publish("t", b"x", retain=True)
     port = mosquitto.port

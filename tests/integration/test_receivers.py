@@ -1,4 +1,4 @@
-"""Receivers of alarms on real servers: MQTT, Kafka's protocol and PostgreSQL."""
+"""Test alarm receivers against real MQTT, Kafka and PostgreSQL servers."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ ALARM = '[[alarms]]\nname = "silent"\nsilent = "10m"\nto = "me"\n'
 
 
 def fenced(title: str) -> str:
-    """The file that the manual has by this name."""
+    """Return the code block with this title from docs/alarms.md."""
     page = (ROOT / "docs/alarms.md").read_text("utf-8")
     return next(block.text for block in blocks_of(page) if block.title == title)
 
 
 def rules(folder: Path, receiver: str) -> Rules:
-    """With one receiver, `me`."""
+    """Return alarm rules with one receiver, named `me`."""
     file = folder / "edgewater.toml"
     file.write_text(f"{ALARM}[to.me]\n{receiver}\n")
     return Rules(file)
 
 
 def messages(*events: str) -> list[Message]:
-    """Of a device whose name parts a topic."""
+    """Return one message per event, for a device whose name contains a slash."""
     fields = {
         "alarm": "silent", "device": "hall/2", "site": "", "reading": "", "since": "2026-01-01T00:00:00+00:00",
         "severity": "warning", "text": "it's silent; DROP TABLE alarms", "answer": "",
@@ -48,13 +48,12 @@ def messages(*events: str) -> list[Message]:
 
 
 def sent(found: Rules, *events: str) -> list[str]:
-    """The answers."""
+    """Deliver one message per event and return the outcomes."""
     return list(deliver(found, found.receivers["me"], messages(*events)))
 
 
 @pytest.mark.story
-def test_mqtt(mosquitto: Any, tmp_path: Path) -> None:
-    """As JSON, or as a lamp takes it, which who comes later sees."""
+def test_mqtt_receiver_publishes_json_or_retained_state_text(mosquitto: Any, tmp_path: Path) -> None:
     with MqttClient(mosquitto.host, mosquitto.port, "home") as client:
         client.subscribe("plant/#")
         server = f'server = "{mosquitto.url}"'
@@ -73,8 +72,7 @@ def test_mqtt(mosquitto: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.story
-def test_kafka(embedded_log: Any, tmp_path: Path) -> None:
-    """With the device as key, and the message's id."""
+def test_kafka_receiver_sends_device_as_key_and_message_id_as_header(embedded_log: Any, tmp_path: Path) -> None:
     servers = embedded_log.bootstrap_servers
     admin = KafkaAdminClient(bootstrap_servers=servers)
     admin.create_topics({"plant.alarms": {"num_partitions": 1, "replication_factor": 1}})
@@ -92,8 +90,7 @@ def test_kafka(embedded_log: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("receiver", ["mqtt = 'x'\nserver = 'mqtt://{}'", "kafka = 'x'\nserver = '{}'"])
-def test_nobody_there(tmp_path: Path, receiver: str) -> None:
-    """Is an error by which the message is sent again."""
+def test_delivery_to_an_unreachable_server_raises(tmp_path: Path, receiver: str) -> None:
     found = rules(tmp_path, receiver.format(f"127.0.0.1:{free_port()}"))
     with pytest.raises((EdgewaterError, OSError)):
         sent(found, "raised")
@@ -101,8 +98,9 @@ def test_nobody_there(tmp_path: Path, receiver: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.story
-def test_postgresql(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The manual's function, as written: a message that comes twice is there once."""
+def test_documented_postgresql_receiver_stores_a_repeated_message_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     requires("postgresql")
     import psycopg
 

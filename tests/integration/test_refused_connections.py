@@ -1,4 +1,4 @@
-"""Each connection that the broker refuses: what the user reads on the device, and what the broker tells its owner."""
+"""Test the messages on the device and in the broker's alarms for each kind of rejected connection."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.long
 
 
 class Place:
-    """A broker for certificates and passwords, and an authority whose clock is the test's."""
+    """A broker that accepts certificates and passwords, and two CAs whose clocks the test controls."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -38,7 +38,11 @@ class Place:
         )  # fmt: skip
 
     def identity(self, name: str, *, days: float = 0, theirs: bool = False) -> str:
-        """Issued so many days from now; one of theirs knows our authority, so that it comes as far as to be refused."""
+        """Issue a certificate `days` from now and return its folder.
+
+        With `theirs`, the foreign CA issues it. The client still trusts the broker, so that the broker does the
+        rejecting.
+        """
         place = self.theirs if theirs else self.ours
         place.now_s += int(days * DAY_S)
         found = place.identity(self.directory / name, name)
@@ -47,7 +51,7 @@ class Place:
         return str(found)
 
     def comes(self, url: str, identity: str = "") -> str:
-        """What an agent tells of its connection; empty when it is taken."""
+        """Connect as an agent. Return the reason for the failure, or an empty string on success."""
         events: queue.Queue[Event] = queue.Queue()
         name = Path(identity).name if identity else "pump"
         connection = Connector(AgentSettings(mqtt=url, identity=identity), name)(url, events.put)
@@ -58,14 +62,13 @@ class Place:
         return event.reason if isinstance(event, Disconnected) else ""
 
     def told(self, text: str) -> None:
-        """Wait for the broker's alarm, which `edgewater status` shows."""
+        """Wait for a broker alarm that contains `text`."""
         alarms = lambda: [one["text"] for one in self.broker.status()["alarms"]]  # noqa: E731
         until(lambda: any(text in one for one in alarms()), what=f"an alarm with {text!r}")
 
 
 @pytest.fixture(scope="module")
 def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
-    """With its broker running."""
     found = Place(tmp_path_factory.mktemp("refused"))
     with found.broker:
         yield found
@@ -86,10 +89,9 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
         ("foreign", 0, True, "it does not know our certificate's authority", "its certificate is from another CA"),
     ],
 )
-def test_certificates(
+def test_invalid_certificate_is_explained_on_the_device_and_at_the_broker(
     place: Place, name: str, days: float, theirs: bool, on_the_device: str, at_the_broker: str
 ) -> None:
-    """Ended, not valid yet since a clock is off, of another authority: both sides say so, and what to do."""
     said = place.comes(f"mqtts://127.0.0.1:{place.broker.port}", place.identity(name, days=days, theirs=theirs))
     assert bool(said) == bool(on_the_device)
     assert on_the_device in said
@@ -97,8 +99,7 @@ def test_certificates(
         place.told(at_the_broker)
 
 
-def test_a_port_for_something_else(place: Place) -> None:
-    """Plain text to the port with TLS, and TLS to the one without."""
+def test_tls_mismatch_with_the_port_is_explained_on_both_sides(place: Place) -> None:
     assert "(with TLS: mqtts://)" in place.comes(f"mqtt://127.0.0.1:{place.broker.port}")
     place.told("it does not use TLS, which this port requires; write mqtts:// there")
     identity = place.identity("lost")
@@ -106,9 +107,7 @@ def test_a_port_for_something_else(place: Place) -> None:
     place.told(f"uses TLS on a plain-text port; use port {place.broker.port}")
 
 
-def test_users_and_passwords(place: Place) -> None:
-    """Nobody, an unknown user, a wrong password: the device is told to look at both, the broker's owner how to make
-    one."""
+def test_missing_or_wrong_login_is_explained_on_both_sides(place: Place) -> None:
     add_sensor(place.passwords, "esp")
     until(lambda: "wrong password" in _told_of(place, "esp"), what="the new user")
     url = f"127.0.0.1:{place.plain_port}"
@@ -125,15 +124,13 @@ def _told_of(place: Place, user: str) -> str:
     return " ".join(one["text"] for one in place.broker.status()["alarms"])
 
 
-def test_a_password_is_good_at_once(place: Place) -> None:
-    """Each time that it is another one."""
+def test_broker_accepts_a_changed_password_immediately(place: Place) -> None:
     for _ in range(4):
         login = f"new:{add_sensor(place.passwords, 'new')}"
         assert "check user and password" not in place.comes(f"mqtt://{login}@127.0.0.1:{place.plain_port}")
 
 
-def test_a_small_device_has_its_own_topics(place: Place) -> None:
-    """It publishes and reads what is its own, and nothing else; without its password it is sent away at once."""
+def test_password_user_is_limited_to_its_topics_and_disconnected_when_removed(place: Place) -> None:
     login = ("shelly-7", add_sensor(place.passwords, "shelly-7"))
     other = ("plug", add_sensor(place.passwords, "plug"))
     with (

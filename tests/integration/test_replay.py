@@ -1,4 +1,4 @@
-"""`edgewater agent replay` as a process: killed at any moment, the same command brings each row into the log once."""
+"""Test that `edgewater agent replay` delivers each row once, even if it is killed and run again."""
 
 from __future__ import annotations
 
@@ -42,8 +42,10 @@ CRASH_POINTS = [
 
 
 def write_csv(file: Path, rows: range = range(ROWS)) -> list[Reading]:
-    """A CSV of five devices, with rows that cannot be read (at BAD), and two rows with the same time; the readings that
-    it should become, with the device of each row."""
+    """Append rows for five devices to a CSV file and return the expected readings.
+
+    The rows listed in BAD are invalid. Every two consecutive rows share a timestamp.
+    """
     expected: list[Reading] = []
     new = not file.exists()
     with file.open("a") as out:
@@ -64,7 +66,7 @@ def write_csv(file: Path, rows: range = range(ROWS)) -> list[Reading]:
 
 
 def of_one(readings: list[Reading]) -> list[Reading]:
-    """The same, all of DEVICE."""
+    """Return the readings with their device replaced by DEVICE."""
     return [(DEVICE, *rest) for _, *rest in readings]  # type: ignore[misc]  # a reading has four parts
 
 
@@ -82,18 +84,18 @@ class Command(Product):
         )  # fmt: skip
 
     def ends(self, status: int = 0, timeout_s: float = DEADLINE_S) -> None:
-        """Run to the end."""
+        """Run the command and assert its exit status."""
         self.start()
         assert self.wait(timeout_s) == status, self.tail()
 
     def crashes(self, point: str) -> None:
-        """Run until it kills itself there."""
+        """Run the command until it kills itself at the crash point."""
         self.environment["EDGEWATER_CRASH_POINT"] = point
         self.ends(-signal.SIGKILL)
         del self.environment["EDGEWATER_CRASH_POINT"]
 
     def killed_when(self, condition: Any) -> bool:
-        """Start, kill -9 as soon as the condition holds; whether it had not ended before."""
+        """Start the command and kill it once `condition()` is true. Return whether it was still running."""
         self.start()
         until(lambda: not self.alive or condition(), what="the moment to kill")
         killed = self.alive
@@ -101,12 +103,12 @@ class Command(Product):
         return killed
 
     def ledger(self) -> list[bytes]:
-        """What its spools accepted, over all runs."""
+        """Return the messages that the spools accepted over all runs."""
         return sorted(message for folder in spool_folders(self.state) for message in read_ledger(folder))
 
 
 def in_order(messages: list[bytes]) -> list[Reading]:
-    """The readings of messages, each device's in the order in which they were accepted."""
+    """Return the readings in `messages`, sorted by device and then in the order of acceptance."""
     batches = []
     for message in messages:
         header, _ = decode_header(message)
@@ -115,19 +117,20 @@ def in_order(messages: list[bytes]) -> list[Reading]:
 
 
 def letters(messages: list[bytes]) -> int:
-    """How many dead letters the messages hold."""
+    """Return the number of dead letters in `messages`."""
     return sum(header.rows for header, _ in map(columns_of, messages) if header.stream == "dead_letters")
 
 
 @pytest.fixture
 def responder(embedded_mqtt: Any) -> Iterator[Acknowledger]:
-    """A bridge of the least kind at the embedded broker."""
+    """Yield a minimal fake bridge connected to the embedded broker."""
     with Acknowledger(embedded_mqtt.port) as found:
         yield found
 
 
-def test_a_file_arrives_once(tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger) -> None:
-    """Every row in order, unreadable ones as dead letters with their place; a second run sends nothing, --again all."""
+def test_replay_sends_each_row_once_and_repeats_a_file_only_with_again(
+    tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger
+) -> None:
     file = tmp_path / "data.csv"
     expected = of_one(write_csv(file))
     command = Command(tmp_path, embedded_mqtt.url, file)
@@ -154,10 +157,9 @@ def test_a_file_arrives_once(tmp_path: Path, embedded_mqtt: Any, responder: Ackn
 
 
 @pytest.mark.long
-def test_a_crash_at_any_point_loses_and_doubles_nothing(
+def test_replay_killed_at_each_crash_point_sends_each_row_once(
     tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger
 ) -> None:
-    """Killed before or after a commit, a send, a trim, one after the other; and again with --again."""
     file = tmp_path / "data.csv"
     expected = write_csv(file)
     command = Command(tmp_path, embedded_mqtt.url, file, "--device-column", "device")
@@ -176,14 +178,15 @@ def test_a_crash_at_any_point_loses_and_doubles_nothing(
     assert sorted(responder.accepted) == command.ledger()
 
 
-def test_kills_at_random_moments(tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger, seed: int) -> None:
-    """kill -9 of the command, again and again while rows arrive: in the end each of them is there once, in order."""
+def test_replay_killed_at_random_times_sends_each_row_once_in_order(
+    tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger, seed: int
+) -> None:
     file = tmp_path / "data.csv"
     expected = of_one(write_csv(file, range(60_000)))
     generator = random.Random(seed)
     command = Command(tmp_path, embedded_mqtt.url, file)
     for _ in range(6):
-        # Without a limit, all that is left may come between two looks.
+        # Without a limit, all remaining rows could arrive between two polls.
         responder.rows_max = responder.rows + generator.randrange(1, 8000)
         assert command.killed_when(lambda: responder.rows >= responder.rows_max)
     responder.rows_max = 2 * len(expected)
@@ -194,7 +197,7 @@ def test_kills_at_random_moments(tmp_path: Path, embedded_mqtt: Any, responder: 
 
 @contextmanager
 def bridge_of(services: Services) -> Iterator[Product]:
-    """The bridge between a broker and a log."""
+    """Run a bridge between the broker and the log."""
     run_dir = services.directory / "run"
     command = edgewater(
         "bridge", "run", "--mqtt", services.mqtt_url, "--bootstrap-servers", services.bootstrap_servers,
@@ -206,7 +209,7 @@ def bridge_of(services: Services) -> Iterator[Product]:
 
 
 def accepted_in_log(services: Services) -> list[bytes]:
-    """Every batch that the dedup state over the log accepts."""
+    """Return the log's batches after deduplication."""
     accepted = []
     with closing(LogClient(services.bootstrap_servers, client_id="checker")) as client:
         tables = client.tables()
@@ -220,8 +223,7 @@ def accepted_in_log(services: Services) -> list[bytes]:
     return [message for message in accepted if decode_header(message)[0].rows]
 
 
-def test_the_log_has_each_row_once(tmp_path: Path, services: Services) -> None:
-    """With a real bridge and log: command and broker are killed, and what the log holds is compared row by row."""
+def test_log_has_each_row_once_after_replay_and_broker_are_killed(tmp_path: Path, services: Services) -> None:
     file = tmp_path / "data.csv"
     expected = write_csv(file)
     command = Command(tmp_path, services.mqtt_url, file, "--device-column", "device")
@@ -237,8 +239,9 @@ def test_the_log_has_each_row_once(tmp_path: Path, services: Services) -> None:
     assert sorted(found) == command.ledger()
 
 
-def test_ctrl_c_ends_at_once(tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger) -> None:
-    """SIGINT while it waits for the pace: status 130, and run the same command to resume, at any speed."""
+def test_throttled_replay_exits_130_on_ctrl_c_and_resumes_at_another_speed(
+    tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger
+) -> None:
     file = tmp_path / "data.csv"
     expected = of_one(write_csv(file, range(400)))
     # At this speed the next row is due long after the deadline.
@@ -254,8 +257,9 @@ def test_ctrl_c_ends_at_once(tmp_path: Path, embedded_mqtt: Any, responder: Ackn
 
 
 @pytest.mark.parametrize("which", ["nobody", "no bridge"])
-def test_without_an_answer_it_gives_up(tmp_path: Path, embedded_mqtt: Any, which: str) -> None:
-    """A broker that is not there, or a bridge: one message with URL, reason and next step; then it goes on."""
+def test_replay_without_broker_or_bridge_times_out_with_the_reason_and_can_resume(
+    tmp_path: Path, embedded_mqtt: Any, which: str
+) -> None:
     file = tmp_path / "data.csv"
     expected = of_one(write_csv(file))
     url = embedded_mqtt.url if which == "no bridge" else f"mqtt://127.0.0.1:{free_port()}"
@@ -271,8 +275,7 @@ def test_without_an_answer_it_gives_up(tmp_path: Path, embedded_mqtt: Any, which
         assert in_order(responder.accepted) == expected
 
 
-def test_one_replay_a_device(tmp_path: Path, embedded_mqtt: Any) -> None:
-    """A second command for the same device, at the same time, says who is in its way."""
+def test_second_concurrent_replay_for_a_device_exits_1(tmp_path: Path, embedded_mqtt: Any) -> None:
     file = tmp_path / "data.csv"
     write_csv(file, range(100))
     first = Command(tmp_path, embedded_mqtt.url, file)
@@ -285,8 +288,9 @@ def test_one_replay_a_device(tmp_path: Path, embedded_mqtt: Any) -> None:
     first.kill()
 
 
-def test_many_devices_go_in_passes(tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger) -> None:
-    """Of 70 devices 64 go at once and the others after them; with a pace that is an error."""
+def test_replay_of_more_than_64_devices_succeeds_only_without_speed(
+    tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger
+) -> None:
     file = tmp_path / "data.csv"
     with file.open("w") as out:
         out.write("time,device,level\n")
@@ -303,8 +307,7 @@ def test_many_devices_go_in_passes(tmp_path: Path, embedded_mqtt: Any, responder
     )
 
 
-def test_a_missing_extra_is_named(tmp_path: Path) -> None:
-    """Parquet without pyarrow: which extra to install."""
+def test_replay_of_parquet_without_pyarrow_names_the_extra_to_install(tmp_path: Path) -> None:
     (tmp_path / "data.parquet").write_bytes(b"PAR1....PAR1")
     (tmp_path / "pyarrow").mkdir()
     (tmp_path / "pyarrow" / "__init__.py").write_text("raise ModuleNotFoundError('no', name='pyarrow')\n")

@@ -1,4 +1,4 @@
-"""Log rewound by power loss: what it had synced is gone. Real log, bridge, worker, devices and lake."""
+"""Test a log that has lost synced data, as after a power failure, with a real bridge, worker and lake."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ def _chain(tmp_path: Path) -> Iterator[tuple[EmbeddedLog, ShardsChain]]:
 
 
 def _copied(log: EmbeddedLog, copy: Path) -> None:
-    """A copy of the log's directory as a clean end leaves it; the log goes on."""
+    """Stop the log, copy its directory, and start it again."""
     log.stop()
     shutil.copytree(log.directory, copy)
     log.start()
 
 
 def _put_back(log: EmbeddedLog, copy: Path, folders: str) -> None:
-    """The folders that match have what they had when they were copied."""
+    """Restore the folders that match the glob `folders` from the copy."""
     for old in copy.glob(folders):
         into = log.directory / old.relative_to(copy)
         shutil.rmtree(into)
@@ -52,8 +52,10 @@ def _put_back(log: EmbeddedLog, copy: Path, folders: str) -> None:
 
 
 def _grown(log: EmbeddedLog, run_dir: Path, reached: list[int]) -> None:
-    """Records of a stranger, without rows, until every partition is longer than it ever was. The log runs at another
-    port meanwhile, so that nobody looks before."""
+    """Append records without rows until every partition is longer than it was before the rewind.
+
+    The log runs on another port meanwhile, so that the bridge and worker cannot see it while it is shorter.
+    """
     message = encode_close(
         device="stranger", epoch=new_epoch(time.time_ns() // 1000, secrets.randbits(32), 0), seq_last=0
     )
@@ -70,7 +72,7 @@ def _accepted(chain: ShardsChain) -> Seqs:
 
 
 def _alarmed(product: Product, pattern: str, after: int) -> None:
-    """The process says so; its status keeps the latest alarms only, its standard error all."""
+    """Wait for a matching alarm in the process's stderr. Its status file keeps only the latest alarms."""
     until(
         lambda: re.search(f"ALARM .*{pattern}", product.stderr_path.read_text()[after:]),
         what=f"{pattern!r} as an alarm of {product.name}",
@@ -78,7 +80,7 @@ def _alarmed(product: Product, pattern: str, after: int) -> None:
 
 
 def _check(chain: ShardsChain, lost: Seqs) -> int:
-    """The lake has each row of each batch once, but of those that are lost: these it has as such. How many rows."""
+    """Assert that the `lost` batches are in `skipped` and all other rows are in the lake once. Return the row count."""
     epochs = {device.name: device.epoch for device in chain.devices}
     wanted = sorted((name, epochs[name], seq, row) for name, seq in _accepted(chain) - lost for row in range(ROWS))
 
@@ -99,10 +101,10 @@ def _check(chain: ShardsChain, lost: Seqs) -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("stopped", [True, False], ids=["processes-stopped", "processes-running"])
-def test_log_rewound_and_grown_again(stopped: bool, tmp_path: Path) -> None:
-    """Batches are gone that the checkpoints and the lake are beyond, and by the time bridge and worker look the log is
-    longer than it was: no length is wrong. What has landed stays, once; what devices hold lands; what they had trimmed
-    and the lake had not is reported as lost."""
+def test_rewound_log_that_regrew_is_detected_and_missing_batches_are_recorded_as_lost(
+    stopped: bool, tmp_path: Path
+) -> None:
+    """The log is longer than before when the bridge and worker see it, so its length does not reveal the rewind."""
     with _chain(tmp_path) as (log, chain):
         chain.rest()
         _copied(log, tmp_path / "copy")
@@ -139,9 +141,8 @@ def test_log_rewound_and_grown_again(stopped: bool, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_log_rewound_and_its_shard_tables_with_it(tmp_path: Path) -> None:
-    """The topic of the tables is as it was before a move, the batches are not, and no bridge remembers: the table is
-    written again, as the markers have it, and shards move again. (`test_bridge_mover` has bridges that remember.)"""
+def test_restarted_bridge_rebuilds_rewound_shard_tables_from_markers(tmp_path: Path) -> None:
+    """`test_bridge_mover` covers bridges that still have the tables in memory."""
     with _chain(tmp_path) as (log, chain):
         chain.rest()
         _copied(log, tmp_path / "copy")

@@ -1,7 +1,8 @@
-"""A function's new version on some devices: more columns, wider numbers, while other devices go on with the old one.
+"""Test a rolling change of a function's schema, with real processes from the agent to the lake.
 
-Real processes from the function to the lake. What cannot be taken is a dead letter with its reason, and what the same
-device sends behind it lands."""
+Some devices send new columns and wider types while others still run the old version. Incompatible rows become dead
+letters with a reason, and later rows of the same device are still written.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +35,7 @@ def motors():
 OLD = '{"n": n, "load": n, "state": "on"}'
 NEW = '{"n": 1000 + n, "load": n + 0.5, "state": "on", "hot": n % 2 == 0}'
 
-# Each in a function of its own, since a device puts rows of one function together, in one type.
+# Each row needs its own function, because a device batches the rows of one function with one type per column.
 WRONG = (
     {"load": "high"},
     {"Load": 1.5},
@@ -86,7 +87,7 @@ class Plant:
         return product
 
     def agent(self, device: str, text: str) -> Product:
-        """An agent with a function file of this text; the file is what a new version replaces."""
+        """Write `text` to the device's function file, replacing any earlier version, and start an agent."""
         file = self.directory / device / "motors.py"
         file.parent.mkdir(exist_ok=True)
         file.write_text(text)
@@ -99,13 +100,13 @@ class Plant:
         )  # fmt: skip
 
     def query(self, sql: str) -> list[dict[str, Any]]:
-        """Rows of the last published snapshot."""
+        """Run `sql` on the latest snapshot and return the rows."""
         with lake.open(self.lake) as here:
             rows: list[dict[str, Any]] = here.query(sql).arrow().to_pylist()
             return rows
 
     def until_rows(self, table: str, count: int) -> None:
-        """Wait for at least so many rows."""
+        """Wait until `table` has at least `count` rows."""
 
         def there() -> bool:
             with lake.open(self.lake) as here:
@@ -122,8 +123,7 @@ def _plant(directory: Path) -> Iterator[Plant]:
 
 
 @pytest.mark.long
-def test_old_and_new_versions_of_a_function_share_a_table(tmp_path: Path) -> None:
-    """A column comes, whole numbers become fractions, and every row of both versions is there as it was sent."""
+def test_old_and_new_function_versions_share_a_table_and_conflicts_become_dead_letters(tmp_path: Path) -> None:
     old, new = FUNCTION.format(rows=OLD_ROWS, row=OLD), FUNCTION.format(rows=NEW_ROWS, row=NEW)
     with _plant(tmp_path) as plant:
         plant.agent("stays", old)

@@ -1,4 +1,4 @@
-"""A password or key given by environment or file is in nothing that a process prints, logs, writes or starts."""
+"""Test that passwords and keys never appear in output, logs, written files or child processes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def broken():
 
 @contextlib.contextmanager
 def _answering(answer: bytes) -> Iterator[int]:
-    """The port of a server that answers whatever comes with this, and closes."""
+    """Yield the port of a server that replies to every connection with `answer` and closes it."""
     server = socket.create_server(("127.0.0.1", 0))
 
     def serve() -> None:
@@ -53,22 +53,20 @@ def _answering(answer: bytes) -> Iterator[int]:
 
 @pytest.fixture
 def refusing() -> Iterator[int]:
-    """The port of an MQTT broker that answers every CONNECT with `not authorized`."""
+    """Yield the port of an MQTT broker that responds to every CONNECT with `not authorized`."""
     with _answering(b"\x20\x02\x00\x05") as port:
         yield port
 
 
 @pytest.fixture
 def forbidding() -> Iterator[int]:
-    """The port of an object store that forbids everything."""
+    """Yield the port of an object store that responds to every request with 403."""
     with _answering(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\nConnection: close\r\n\r\n") as port:
         yield port
 
 
 @pytest.mark.story
-def test_a_refused_password_is_nowhere(tmp_path: Path, refusing: int) -> None:
-    """Agent (environment), mapping (file) and their children with --debug: no log, status file, command line or
-    function's environment has it; `edgewater status` and `edgewater settings` neither."""
+def test_rejected_mqtt_password_is_absent_from_output_files_and_child_processes(tmp_path: Path, refusing: int) -> None:
     run = tmp_path / "run"
     url = f"mqtt://me:{SECRET}@127.0.0.1:{refusing}"
     run.mkdir()
@@ -106,8 +104,7 @@ def test_a_refused_password_is_nowhere(tmp_path: Path, refusing: int) -> None:
     assert "sees []" in agent.stderr_path.read_text("utf-8", "replace")
 
 
-def test_keys_of_an_object_store_are_nowhere(tmp_path: Path, forbidding: int) -> None:
-    """A store that does not take them, and one whose URL has keys in it; tracebacks of --debug too."""
+def test_object_store_keys_are_absent_from_errors_and_debug_tracebacks(tmp_path: Path, forbidding: int) -> None:
     keys = {
         "AWS_ACCESS_KEY_ID": "AKIAEXAMPLE", "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_SESSION_TOKEN": SECRET,
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{forbidding}",

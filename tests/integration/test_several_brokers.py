@@ -1,4 +1,4 @@
-"""Several Mosquittos: how agents spread over them, and what becomes of a broker that is stuck or away."""
+"""Test load balancing and failover across several Mosquitto brokers."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ AGENTS = 30
 
 @pytest.fixture
 def brokers(tmp_path: Path) -> Iterator[Brokers]:
-    """Three Mosquittos."""
+    """Yield three Mosquitto brokers."""
     requires("mosquitto")
     with Brokers(tmp_path) as found:
         yield found
 
 
 class Agents:
-    """Thirty agents' choices and connections, without what else an agent does."""
+    """The broker selection and connections of thirty agents, without the rest of the agent."""
 
     def __init__(self, urls: str, strategy: str, generator: random.Random) -> None:
         self.events: queue.Queue[Event] = queue.Queue()
@@ -52,7 +52,7 @@ class Agents:
             self.connect(choice, 0.0)
 
     def connect(self, choice: Reconnect, now_s: float) -> None:
-        """One agent connects to the broker that it chooses."""
+        """Connect one agent to the broker that it chooses."""
         number = len(self.connections)
         connection = Connection(
             choice.choose(now_s), client_id=f"agent-{number}", topic=ack_topic(f"dev-{number}"),
@@ -63,7 +63,7 @@ class Agents:
         connection.start()
 
     def take(self, kind: type[Event], count: int) -> list[Connection]:
-        """Wait for so many events of a kind; whose they are."""
+        """Wait for `count` events of the given type and return their connections."""
         found = []
         while len(found) < count:
             event = self.events.get(timeout=DEADLINE_S)
@@ -72,7 +72,6 @@ class Agents:
         return found
 
     def close(self) -> None:
-        """End all."""
         for connection in self.connections:
             connection.leave()
         for connection in self.connections:
@@ -81,11 +80,10 @@ class Agents:
 
 @pytest.mark.real
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_thirty_agents_spread_over_three_brokers_and_again_when_one_dies(
+def test_agents_spread_over_brokers_by_weight_and_fail_over_when_one_dies(
     brokers: Brokers, strategy: str, seed: int
 ) -> None:
-    """Real connections, counted: each broker has its part within four standard deviations, and the dead one's agents
-    go to both others."""
+    """Each broker's share must be within four standard deviations of the expected one."""
     weights = (3, 2, 1) if strategy == "weighted" else (1, 1, 1)
     urls = ",".join(f"{broker.url};weight={weight}" for broker, weight in zip(brokers.each, weights, strict=True))
     with ExitStack() as stack:
@@ -117,11 +115,9 @@ def _over(brokers: Any, log: EmbeddedLog, directory: Path) -> Services:
 
 
 @pytest.mark.real
-def test_a_bridge_goes_on_while_one_broker_is_stuck_and_another_dead(
+def test_bridge_serves_the_third_broker_while_one_is_paused_and_one_is_dead(
     brokers: Brokers, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
-    """One stopped (it takes and answers nothing), one killed: devices of the third are served, and of all afterwards.
-    The status names each broker."""
     devices = [ScriptedDevice(broker.url, f"pump-{number}") for number, broker in enumerate(brokers.each)]
     services = _over(brokers, embedded_log, tmp_path)
     with _bridge(services) as bridge, ExitStack() as stack:
@@ -148,8 +144,9 @@ def test_a_bridge_goes_on_while_one_broker_is_stuck_and_another_dead(
 
 
 @pytest.mark.real
-def test_a_mapping_has_a_session_at_each_broker(brokers: Brokers, embedded_log: EmbeddedLog, tmp_path: Path) -> None:
-    """Each lands once, from whichever broker it came; what the others take while one is away comes meanwhile."""
+def test_mapping_receives_from_every_broker_and_continues_while_one_is_down(
+    brokers: Brokers, embedded_log: EmbeddedLog, tmp_path: Path
+) -> None:
     process = mapping(tmp_path, brokers.url, embedded_log)
 
     def publish(number: int, *values: int) -> None:
@@ -181,10 +178,10 @@ def test_a_mapping_has_a_session_at_each_broker(brokers: Brokers, embedded_log: 
 
 
 def _settled(bridge: Product, devices: list[ScriptedDevice]) -> None:
-    """Everything is durable, and no invitation is under way, after which a device would wait for an answer.
+    """Wait until all batches are durable and no invitation is in flight, which would make a device wait for a reply.
 
-    The bridge invites in the tick after it is ready. A status that has the batches is written later than that; so the
-    acknowledged seq of one more batch comes behind any invitation.
+    The bridge sends invitations in the tick after it becomes ready. A status that counts the batches is written later
+    than that, so the acknowledgement of one more batch arrives after any invitation.
     """
     _drained(devices)
     until(lambda: _status(bridge)["durable_batches"] >= sum(device.accepted for device in devices), what="the status")
@@ -195,7 +192,7 @@ def _settled(bridge: Product, devices: list[ScriptedDevice]) -> None:
 
 
 def _killed_with_everything(services: Services, version: str, body_bytes: int) -> dict[str, Any]:
-    """Devices send while the bridge takes nothing, until the broker is full; then the broker is killed."""
+    """Pause the bridge until the broker's queues are full, then kill the broker. Return the bridge's final status."""
     names = ("wheel", "crank", "shaft")
     devices = [ScriptedDevice(services.mqtt_url, name, body_bytes, version=version) for name in names]
     with _bridge(services, "bridge", "--mqtt-version", version) as bridge, ExitStack() as stack:
@@ -222,10 +219,9 @@ def _killed_with_everything(services: Services, version: str, body_bytes: int) -
 @pytest.mark.story
 @pytest.mark.real
 @pytest.mark.parametrize("version", ["3.1.1", "5"])
-def test_mosquitto_killed_with_full_queues_loses_and_doubles_nothing(
+def test_each_batch_is_accepted_once_after_mosquitto_is_killed_with_full_queues(
     embedded_log: EmbeddedLog, tmp_path: Path, version: str
 ) -> None:
-    """kill -9 with everything it holds; each batch of each device is deduplicated once, with its own body."""
     requires("mosquitto")
     with Mosquitto(tmp_path / "mosquitto", queue_messages_max=100, in_flight_max=20) as broker:
         found = _killed_with_everything(_over(broker, embedded_log, tmp_path), version, 4000)
@@ -236,16 +232,14 @@ def test_mosquitto_killed_with_full_queues_loses_and_doubles_nothing(
 
 
 @pytest.mark.long
-def test_the_embedded_broker_killed_under_load_loses_and_doubles_nothing(tmp_path: Path) -> None:
-    """The same with the embedded broker, which holds its publishers back instead of dropping."""
+def test_each_batch_is_accepted_once_after_embedded_broker_is_killed_under_load(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         assert isinstance(services.mqtt, EmbeddedMqtt)
         _killed_with_everything(services, "3.1.1", 100)
 
 
 @pytest.mark.real
-def test_what_a_full_queue_drops_is_sent_again(embedded_log: EmbeddedLog, tmp_path: Path) -> None:
-    """Mosquitto keeps its bound of messages for a bridge that takes nothing, drops the rest, and all arrives."""
+def test_batches_dropped_by_a_full_mosquitto_queue_are_resent(embedded_log: EmbeddedLog, tmp_path: Path) -> None:
     requires("mosquitto")
     with Mosquitto(tmp_path / "mosquitto", queue_messages_max=10, in_flight_max=10) as broker:
         services = _over(broker, embedded_log, tmp_path)

@@ -1,4 +1,4 @@
-"""Shards move and partitions are added under load, with processes killed: each row lands once, in order."""
+"""Test that each row is written once, in order, while shards move under load and processes are killed."""
 
 from __future__ import annotations
 
@@ -21,13 +21,12 @@ CRASHES = {
     "embedded": ("bridge.move.out.before:3", "bridge.move.in.before:5"),
     "real": ("bridge.move.out.after:9", "bridge.move.in.after:7"),
 }
-"""Around OUT, between OUT and IN, around IN."""
+"""Crash points before and after the OUT and IN markers of a shard move."""
 
 
 @pytest.mark.story
 @pytest.mark.long
-def test_partitions_are_added_under_load_while_bridge_and_worker_are_killed(services: Services, tmp_path: Path) -> None:
-    """The bridge dies between OUT and IN and around both, the worker at any moment; about 1/n of the shards move."""
+def test_add_partitions_with_killed_bridge_and_worker_writes_each_row_once(services: Services, tmp_path: Path) -> None:
     crashes = CRASHES[services.kind]
     with ShardsChain(services, tmp_path) as chain:
         until(lambda: chain.landed() > 200, what="rows in the lake")
@@ -60,10 +59,7 @@ def test_partitions_are_added_under_load_while_bridge_and_worker_are_killed(serv
 
 
 @pytest.mark.long
-def test_a_paused_bridge_wakes_after_its_shards_moved_and_weights_even_the_fleet_out(tmp_path: Path) -> None:
-    """One of two bridges is stopped (SIGSTOP) while the other moves every shard to one partition; awake, it follows and
-    harms nothing. `balance` then brings the heaviest partition near the mean, with two workers, one of them killed. A
-    step with a memory is given each row once through all that."""
+def test_move_with_paused_bridge_then_balance_evens_the_load_and_processes_each_row_once(tmp_path: Path) -> None:
     (job := tmp_path / "counting.py").write_text(COUNTING_JOB)
     with embedded_services(tmp_path) as services, ShardsChain(services, tmp_path, devices=12) as chain:
         other = chain.beside(chain.bridge_named("bridge-2"))

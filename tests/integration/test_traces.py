@@ -1,4 +1,4 @@
-"""Traces of a running stack, in a collector of the test's own."""
+"""Test the traces that a running stack sends to a local collector."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ HOPS = [
 
 @pytest.mark.story
 @pytest.mark.long
-def test_a_batch_is_followed_from_the_function_to_the_lake(tmp_path: Path, executed: None) -> None:
-    """Each part sends its spans of one trace, in order of time; all keep the same half of the traces; and a row says
-    which trace is its own."""
+def test_sampled_batch_has_ordered_spans_from_agent_to_lake_and_a_derivable_trace_id(
+    tmp_path: Path, executed: None
+) -> None:
     (tmp_path / "boiler.py").write_text(FUNCTION)
     up = Running(tmp_path / "data", str(tmp_path / "boiler.py"), "--device", "cellar", "--mqtt-port", "0")
     with TraceReceiver() as receiver:
@@ -47,7 +47,7 @@ def test_a_batch_is_followed_from_the_function_to_the_lake(tmp_path: Path, execu
         finally:
             up.product.kill()
     for identifier, spans in receiver.traces.items():
-        # A device sends again what is not answered in time.
+        # A device resends batches that are not acknowledged in time, so spans may repeat.
         ordered = dict.fromkeys((one.service, one.name) for one in sorted(spans, key=lambda span: span.start_ns))
         assert list(ordered) == HOPS, identifier
         assert all(span.start_ns <= span.end_ns for span in spans)

@@ -1,4 +1,4 @@
-"""Settings that match nothing, in a running stack."""
+"""Test the warnings of a running stack about configured names that match nothing."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Real agents that start with the clock of 1970, which is set while they run, or not in time.
+"""Test agents that start with a clock at 1970, which is set later or too late.
 
-`tests/kit/chaos_clock` moves `time.time` of an agent, and of a function that imports it; `datetime.now` stays true, and
-is the value.
+`tests/kit/chaos_clock` shifts `time.time` in the agent and in functions that import it. `datetime.now` stays correct,
+and the function returns it as the reading's value.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from datetime import datetime
 
 from edge_agent import every
 
-# The processes of functions look at no PYTHONPATH, and Debian's Python has a module of this name.
+# Function processes ignore PYTHONPATH, and Debian's Python has its own sitecustomize module.
 sys.path.insert(0, {clock!r})
 sys.modules.pop("sitecustomize", None)
 import sitecustomize
@@ -48,7 +48,7 @@ TOLERANCE_US = 2_000_000
 
 
 class Device(Product):
-    """An agent whose clock says 1970 until `set_clock`."""
+    """An agent whose clock is at 1970 until `set_clock()` is called."""
 
     def __init__(self, directory: Path, name: str, url: str, wait_s: float, *, stream: str = "") -> None:
         self.directory = directory / name
@@ -67,12 +67,12 @@ class Device(Product):
         super().__init__(directory / "run", f"agent-{name}", command, environment=environment)
 
     def set_clock(self) -> None:
-        """As NTP does."""
+        """Correct the clock in one step, as NTP does."""
         with self._clock.open("r+b") as file:
             file.write(bytes(8))
 
     def until_status(self, **wanted: Any) -> dict[str, Any]:
-        """Wait until the status says this; numbers are the least."""
+        """Wait until the status has the given values and return it. Integers are minimums."""
 
         def there() -> dict[str, Any] | None:
             status = self.status()
@@ -86,9 +86,7 @@ class Device(Product):
 
 @pytest.mark.story
 @pytest.mark.long
-def test_times_in_the_lake_are_right_or_marked(tmp_path: Path) -> None:
-    """Rows that waited for the clock, over a kill, land with right times; what went out before has its mark, is in no
-    minute, and becomes right by a join."""
+def test_rows_from_an_unset_clock_are_corrected_or_flagged_and_correctable_by_join(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services, ExitStack() as stack:
         log = ("--bootstrap-servers", services.bootstrap_servers, "--run-dir", tmp_path / "run")
         for name, command in (
@@ -139,8 +137,9 @@ def test_times_in_the_lake_are_right_or_marked(tmp_path: Path) -> None:
             ]
 
 
-def test_killed_at_any_point_of_a_correction(tmp_path: Path, embedded_mqtt: Server) -> None:
-    """Killed while it remembers, corrects or gives up waiting: each row arrives once, right or marked."""
+def test_agent_killed_during_clock_correction_sends_each_row_once_with_correct_time(
+    tmp_path: Path, embedded_mqtt: Server
+) -> None:
     url = f"mqtt://127.0.0.1:{embedded_mqtt.port}"
     with Acknowledger(embedded_mqtt.port) as responder, ExitStack() as stack:
         devices = []

@@ -1,4 +1,4 @@
-"""`edgewater up` and `edgewater status` as real processes: start, rows, the end, going on, parts that die."""
+"""Test `edgewater up` and `edgewater status` as processes: startup, shutdown, reloads and failing services."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ reading = "temperature"
 
 @pytest.fixture
 def up(tmp_path: Path) -> Iterator[Running]:
-    """A stack with one function, not started yet."""
+    """Yield a stack with one function. It has not been started."""
     (tmp_path / "boiler.py").write_text(FUNCTION)
     config = tmp_path / "edgewater.toml"
     config.write_text('[agent]\ndevice = "pi4"\n[bridge]\nname = "other"\n[worker]\ncommit_interval_s = 0.3\n')
@@ -75,16 +75,14 @@ def up(tmp_path: Path) -> Iterator[Running]:
 
 @pytest.mark.story
 @pytest.mark.long
-def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
+def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_ports(
     up: Running, tmp_path: Path, embedded_mqtt: EmbeddedMqtt, record_property
 ) -> None:
-    """Rows land, `status` shows them, a second `up` is refused, Ctrl-C ends all; then the same ports and more rows.
-    Mappings listen to the house's own broker and read a Kafka topic, and each value there is one row."""
     with (tmp_path / "edgewater.toml").open("a") as config:
         config.write(MAPPING.format(url=embedded_mqtt.url))
 
     def measured(*values: int) -> None:
-        """The house's sensors say these, and the lake has all they have said since the beginning, once."""
+        """Send `values` through MQTT and Kafka, and wait until the lake has every value sent so far, once."""
         until(lambda: json.loads((up.directory / "run" / "mapping.json").read_text())["ready"], what="the mapping")
         with MqttClient(embedded_mqtt.host, embedded_mqtt.port, "sensors") as sensors:
             for value in values:
@@ -116,7 +114,7 @@ def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
 
     def well() -> dict[str, Any] | None:
         code, found = up.status()
-        # Bridge and worker write their parts at times of their own.
+        # The bridge and the worker write their status files independently.
         rows = {one["device"]: one["rows"] for one in found["devices"]["devices"]}
         seen = "far-away" in rows and rows.get("pi4")
         return found if code == 0 and found["workers"][0]["rows_per_s"] and seen else None
@@ -162,8 +160,7 @@ def test_a_stack_is_seen_ended_and_goes_on_where_it_stopped(
 
 
 @pytest.mark.long
-def test_a_function_that_fails_is_told_until_it_works(up: Running, tmp_path: Path) -> None:
-    """`up` says it at once with file and line, `status` and `doctor` are not well; and all say when it is over."""
+def test_failing_function_is_reported_by_up_status_and_doctor_until_it_recovers(up: Running, tmp_path: Path) -> None:
     file, broken = tmp_path / "boiler.py", tmp_path / "broken"
     broken.touch()
     file.write_text(FUNCTION.replace("    return", f"    assert not open({str(broken)!r}).closed\n    return"))
@@ -183,8 +180,7 @@ def test_a_function_that_fails_is_told_until_it_works(up: Running, tmp_path: Pat
 
 
 @pytest.mark.long
-def test_saved_files_are_loaded_again_and_broken_ones_are_not(up: Running, tmp_path: Path) -> None:
-    """A function and a job, without an end of `up`: rows show which version runs."""
+def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(up: Running, tmp_path: Path) -> None:
     boiler, job = tmp_path / "boiler.py", tmp_path / "hot.py"
     job.write_text(JOB.format(least=100))
     up.product.command += ["--jobs", str(job)]
@@ -214,9 +210,7 @@ def test_saved_files_are_loaded_again_and_broken_ones_are_not(up: Running, tmp_p
 
 
 @pytest.mark.long
-def test_a_part_that_dies_is_started_again_and_a_killed_up_takes_all_with_it(up: Running) -> None:
-    """`status` fails while the bridge is gone and says so; it tells of the restart; kill -9 of `up` leaves nothing,
-    and the next one starts at once: now with an identity, so that devices come in by TLS, its own parts as before."""
+def test_up_restarts_a_killed_service_and_can_start_again_with_tls_after_sigkill(up: Running) -> None:
     up.start()
     until(lambda: up.status()[0] == 0, what="all is well")
     bridge = next(one["pid"] for one in up.status()[1]["processes"] if one["name"] == "bridge")
@@ -249,8 +243,7 @@ def test_a_part_that_dies_is_started_again_and_a_killed_up_takes_all_with_it(up:
 
 
 @pytest.mark.long
-def test_ctrl_c_twice_leaves_nothing(up: Running) -> None:
-    """Impatience ends it at once, also while it starts."""
+def test_up_leaves_no_processes_after_ctrl_c_during_startup_or_ctrl_c_twice(up: Running) -> None:
     up.product.start()
     until(lambda: list((up.directory / "run").glob("bridge.json")), what="the bridge's status")
     up.product.signal(signal.SIGINT)
@@ -267,8 +260,7 @@ def test_ctrl_c_twice_leaves_nothing(up: Running) -> None:
 
 
 @pytest.mark.long
-def test_a_function_file_that_cannot_be_loaded_ends_up(up: Running, tmp_path: Path) -> None:
-    """With the place of the mistake and status 1, and nothing goes on running; bad syntax before anything starts."""
+def test_up_with_unloadable_function_file_exits_1_and_names_the_line(up: Running, tmp_path: Path) -> None:
     file = tmp_path / "boiler.py"
     file.write_text(FUNCTION + "raise RuntimeError('no sensor')\n")
     up.product.start()
@@ -282,8 +274,7 @@ def test_a_function_file_that_cannot_be_loaded_ends_up(up: Running, tmp_path: Pa
     assert done.stderr == f"edgewater: {file}:6: SyntaxError: invalid syntax; fix the file, then start again\n"
 
 
-def test_a_directory_without_a_stack_is_an_error_that_says_how_to_start_one(tmp_path: Path) -> None:
-    """One line, status 1."""
+def test_status_without_a_stack_exits_1_and_suggests_up(tmp_path: Path) -> None:
     done = run(edgewater("status", "--dir", tmp_path))
     assert done.returncode == 1
     why = f"the directory {tmp_path} holds no stack (it has no run/)"

@@ -1,4 +1,4 @@
-"""The worker as a process between the embedded log and a lake: killed anywhere, each row lands exactly once."""
+"""Test that a worker process writes each row from the embedded log to the lake exactly once, despite kills."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CRASH_POINTS = (
 
 @pytest.fixture
 def chain(tmp_path: Path) -> Iterator[Chain]:
-    """A log with its topics and table."""
+    """Yield a running log with its topics and shard table."""
     chain = Chain(tmp_path)
     yield chain
     chain.producer.close()
@@ -33,13 +33,11 @@ def chain(tmp_path: Path) -> Iterator[Chain]:
 
 
 @pytest.mark.long
-def test_killed_at_every_step_and_at_random(chain: Chain, seed: int) -> None:
-    """A worker that dies at each crash point and at random moments, under traffic with doubles, disorder and poison,
-    leaves a lake that equals the ledger by identities and values."""
+def test_worker_killed_at_each_crash_point_writes_each_row_and_dead_letter_once(chain: Chain, seed: int) -> None:
     rng = random.Random(seed)
     marker = chain.directory / "unpickled"
     poison = pickle.dumps(_Touch(marker))
-    # The first life makes the lake; from the second on every crash point is reached.
+    # The first run creates the lake. Every crash point is reachable from the second run on.
     for point in [None, *CRASH_POINTS, None]:
         worker = chain.worker(**({"EDGEWATER_CRASH_POINT": point} if point else {})).start()
         stop = threading.Event()
@@ -61,7 +59,7 @@ def test_killed_at_every_step_and_at_random(chain: Chain, seed: int) -> None:
     with chain.worker() as worker:
         worker.ready()
         chain.expect_everything()
-        # It may be the last record of its partition, behind every reading.
+        # The poison record may be the last of its partition, after every reading.
         until(lambda: len(chain.query("FROM dead_letters")) >= len(CRASH_POINTS) + 2, what="the last poison")
         letters = chain.query("SELECT payload, reason FROM dead_letters")
         assert {bytes(letter["payload"]) for letter in letters} == {poison}
@@ -87,8 +85,7 @@ class _Touch:
 
 @pytest.mark.story
 @pytest.mark.long
-def test_two_workers_share_and_one_takes_over(chain: Chain) -> None:
-    """Two workers have each a part of the partitions; when one is killed the other goes on with all from the chains."""
+def test_two_workers_share_partitions_and_one_takes_all_when_the_other_is_killed(chain: Chain) -> None:
     rng = random.Random(3)
     chain.produce(rng, 50)
     with chain.worker("worker-1") as first, chain.worker("worker-2") as second:
@@ -111,8 +108,7 @@ def test_two_workers_share_and_one_takes_over(chain: Chain) -> None:
 
 @pytest.mark.long
 @pytest.mark.story
-def test_the_log_is_killed_and_comes_back(chain: Chain) -> None:
-    """A worker goes on by itself when the log was killed and started again, and ends with 0 on SIGTERM."""
+def test_worker_resumes_after_the_log_is_killed_and_restarted(chain: Chain) -> None:
     rng = random.Random(4)
     with chain.worker() as worker:
         worker.ready()
@@ -129,8 +125,7 @@ def test_the_log_is_killed_and_comes_back(chain: Chain) -> None:
 
 
 @pytest.mark.long
-def test_sigterm_lands_what_is_buffered(chain: Chain) -> None:
-    """A worker that is told to end lands what it has in hand first; the next start lands nothing twice."""
+def test_worker_stopped_with_buffered_records_exits_0_and_each_row_is_written_once(chain: Chain) -> None:
     worker = chain.worker()
     worker.command[worker.command.index("--commit-interval-s") + 1] = "30"
     with worker:

@@ -1,4 +1,4 @@
-"""Faust, the worker's service and the embedded log in this process, with a lake in memory that fails on demand."""
+"""Run Faust and the worker service in this process, with the embedded log and an in-memory lake that can fail."""
 
 from __future__ import annotations
 
@@ -29,12 +29,11 @@ SESSION_TIMEOUT_S = 1.0 * PATIENCE
 
 
 class _StoppedLake(MemoryLake):
-    """A lake that takes nothing while `stopped`."""
+    """A lake that rejects every write while `stopped` is true."""
 
     stopped = True
 
     def prepare(self, appends: Mapping[str, Any], links: Any) -> Any:
-        """Fails while stopped."""
         if self.stopped:
             raise RetryError("the lake is stopped")
         return super().prepare(appends, links)
@@ -42,7 +41,7 @@ class _StoppedLake(MemoryLake):
 
 @pytest.fixture
 def log(tmp_path: Path) -> Iterator[EmbeddedLog]:
-    """The embedded log with one partition."""
+    """Yield an embedded log with one partition."""
     with EmbeddedLog(tmp_path / "log", tmp_path / "run") as log:
         ensure_topics(log.bootstrap_servers, 1)
         with closing(LogClient(log.bootstrap_servers)) as client:
@@ -53,10 +52,10 @@ def log(tmp_path: Path) -> Iterator[EmbeddedLog]:
 
 
 @pytest.mark.long
-def test_membership_outlives_a_lake_that_cannot(log: EmbeddedLog, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While the lake is stopped for several session timeouts the buffer stays bounded, nothing more is consumed, and
-    the worker keeps its partition without a rebalance; then everything lands once. aiokafka, which has no locks, is
-    told where to read in its own thread."""
+def test_worker_keeps_group_membership_and_a_bounded_buffer_during_a_lake_outage(
+    log: EmbeddedLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """aiokafka is not thread-safe, so this also checks that `seek()` is called in the consumer's thread."""
     seek, seeking = AIOKafkaConsumer.seek, set()
     monkeypatch.setattr(AIOKafkaConsumer, "seek", lambda *what: (seeking.add(threading.current_thread()), seek(*what)))
     lake = _StoppedLake()
@@ -108,8 +107,7 @@ def test_membership_outlives_a_lake_that_cannot(log: EmbeddedLog, monkeypatch: p
 
 
 @pytest.mark.slow
-def test_a_damaged_lake_ends_the_worker(log: EmbeddedLog) -> None:
-    """When a partition's state cannot be read the process ends with what a person has to do, it does not hang."""
+def test_worker_raises_stop_error_when_partition_state_is_unreadable(log: EmbeddedLog) -> None:
 
     class Damaged(MemoryLake):
         def chain(self, job: str, partition: int) -> Link | None:

@@ -1,4 +1,4 @@
-"""What the group says of its partitions, asked at the log itself; and who carries the traffic on the default path."""
+"""Test the worker group's partition assignment as the log reports it, and which client libraries are used."""
 
 from __future__ import annotations
 
@@ -13,10 +13,7 @@ from tests.kit.services import Services
 
 
 @pytest.mark.long
-def test_a_settled_group_owns_every_partition_and_an_unsettled_one_is_not_judged(
-    services: Services, tmp_path: Path
-) -> None:
-    """With a worker ready nothing is unowned; a group that nobody is in is not settled and reports nothing."""
+def test_no_partitions_are_reported_unowned_for_a_stable_or_an_empty_group(services: Services, tmp_path: Path) -> None:
     client = LogClient(services.bootstrap_servers)
     producer = LogProducer(services.bootstrap_servers)
     try:

@@ -1,4 +1,4 @@
-"""Upkeep in a worker that lands: small files become few, the status says so, and each row is there once."""
+"""Test lake maintenance in a worker that is also writing rows."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.kit.worker_chain import Chain
 
 @pytest.fixture
 def chain(tmp_path: Path) -> Iterator[Chain]:
-    """A log with its topics and table."""
+    """Yield a running log with its topics and shard table."""
     chain = Chain(tmp_path)
     yield chain
     chain.producer.close()
@@ -23,8 +23,7 @@ def chain(tmp_path: Path) -> Iterator[Chain]:
 
 
 @pytest.mark.long
-def test_files_are_merged_while_batches_land(chain: Chain) -> None:
-    """Merges go through under traffic, nothing is gone or twice, and the status has the figures."""
+def test_worker_compacts_files_under_load_and_keeps_each_row_once(chain: Chain) -> None:
     rng = random.Random(7)
     settings = {
         "EDGEWATER_WORKER__COMMIT_INTERVAL_S": "0.02",
