@@ -1,4 +1,4 @@
-# One command for each thing a developer or newcomer does. Needs Python 3.11 or newer and make, nothing else:
+# Development tasks. Needs Python 3.11 or newer and make, nothing else:
 # `make demo` and `make test` build the environment in .venv from the locked requirements first.
 
 SHELL := /bin/sh
@@ -12,31 +12,30 @@ SEED ?=
 SERVICES ?= embedded
 SEEDS ?= 2000
 ARGUMENTS ?=
-# A file stays on one worker, because its tests may share servers. The hash seed fixes the order of sets.
+# Each test file runs on one worker, because its tests may share servers. The hash seed fixes the order of sets.
 PYTEST := PYTHONHASHSEED=0 $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder
 QUICK_FOLDERS := tests/unit tests/property tests/golden tests/simulation tests/house tests/released tests/integration
 BENCHMARKS := device functions mqtt_broker mapping table_files lake_speed queries lake_store log_beside_kafka devices end_to_end guarantee
 
-# A terminal, a home directory or somebody's own pip settings are not relied on.
+# Do not depend on a terminal, a home directory or the user's pip settings.
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PIP_NO_INPUT := 1
 export PIP_USER := 0
 export PYTHONNOUSERSITE := 1
 unexport PYTHONPATH PYTHONHOME
-# The tests start thousands of processes; without its cache each would compile all of Edgewater anew.
+# The tests start thousands of processes; without the bytecode cache, each would recompile Edgewater.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help install demo test test-stories test-crash-points test-released test-all chaos simulate fuzz lint format types imports audit build light-install bench reference lock clean
 
-help:  ## this list
+help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 20
 
-install: $(STAMP)  ## the environment in .venv
+install: $(STAMP)  ## create the environment in .venv
 
-# Runs again only when the lock or pyproject.toml changed (or an earlier run broke off). The lock names everything, so pip
-# is not asked to resolve (--no-deps): it would look beyond the lock for `pwdlib[argon2]` once a newer one is published.
-# The system's Python comes first: distributions build it with profiles, and it is up to half as fast again as one that
-# was compiled without.
+# Runs again only when the lock or pyproject.toml changed (or an earlier run failed). The lock is complete, so pip
+# does not resolve (--no-deps): it would look beyond the lock for `pwdlib[argon2]` once a newer one is published.
+# Prefer the system's Python: distributions use profile-guided optimization, which makes it up to 50 % faster.
 $(STAMP): $(LOCK) pyproject.toml
 	@set -eu; \
 	python=""; bare=""; \
@@ -62,7 +61,7 @@ $(STAMP): $(LOCK) pyproject.toml
 	$(BIN)/python -m pip install --quiet --no-deps --no-build-isolation --editable .; \
 	touch $(STAMP)
 
-demo: $(STAMP)  ## the whole path on this machine: readings of this computer, into a lake, in a minute
+demo: $(STAMP)  ## run the whole pipeline on this computer's readings, in about a minute
 	@$(BIN)/edgewater demo
 
 test: $(STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about two minutes
@@ -75,34 +74,34 @@ test-stories: $(STAMP)  ## one story for each feature, on real Mosquitto, Kafka,
 test-crash-points: $(STAMP)  ## kill -9 at the core crash points, from the spool to the lake
 	@$(PYTEST) -x -m core $(ARGUMENTS) tests/faults/test_crash_points.py
 
-test-released: $(STAMP)  ## the data and processes of earlier releases, where `make test` leaves them out
+test-released: $(STAMP)  ## the compatibility tests for earlier releases that `make test` skips
 	@$(PYTEST) -n 2 -x -m "long or real" $(ARGUMENTS) tests/released
 
 test-all: $(STAMP)  ## every suite, with a new seed (or SEED=s); needs the programs that .ci/install installs
 	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tools.run_suites
 
-chaos: $(STAMP)  ## random faults for MINUTES=n with SEED=s on SERVICES=embedded or real, held against the ledgers
+chaos: $(STAMP)  ## random faults for MINUTES=n with SEED=s on SERVICES=embedded or real, checked against the ledgers
 	@$(BIN)/python -m tests.faults.story --minutes "$(MINUTES)" --services "$(SERVICES)" $(if $(SEED),--seed "$(SEED)")
 
-fuzz: $(STAMP)  ## damaged inputs for everything that reads, MINUTES=n from SEED=s on; see docs/internals/tests.md
+fuzz: $(STAMP)  ## fuzz all parsers for MINUTES=n, starting at SEED=s; see docs/internals/tests.md
 	@$(BIN)/python -m tests.fuzz --minutes "$(MINUTES)" $(if $(SEED),--seed "$(SEED)")
 
 lint: $(STAMP)  ## ruff: rules and format
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 
-format: $(STAMP)  ## ruff: mend what it can, and format
+format: $(STAMP)  ## ruff: apply automatic fixes and format
 	@$(BIN)/ruff check --fix .
 	@$(BIN)/ruff format .
 
 types: $(STAMP)  ## mypy --strict
 	@$(BIN)/mypy
 
-imports: $(STAMP)  ## import rules between the rooms
+imports: $(STAMP)  ## check the import rules between packages
 	@$(BIN)/lint-imports --no-cache
 	@$(BIN)/python -m pytest -q tests/house/test_imports.py
 
-audit: $(STAMP)  ## the lock, its licences and known vulnerabilities; REQUIRE=1 fails when nobody answers for those
+audit: $(STAMP)  ## check the lock, licences and vulnerabilities; REQUIRE=1 fails if the vulnerability service is unreachable
 	@$(BIN)/python -m tools.supply_chain audit $(if $(REQUIRE),--require)
 
 build: $(STAMP)  ## wheel, source distribution, bills of materials and licences in dist/
@@ -110,19 +109,19 @@ build: $(STAMP)  ## wheel, source distribution, bills of materials and licences 
 	@$(BIN)/python -m build --no-isolation --outdir dist .
 	@$(BIN)/python -m tools.supply_chain bill dist
 
-light-install: $(STAMP)  ## the wheel alone on a device: size, memory, no cloud library
+light-install: $(STAMP)  ## check the base install: size, memory, no server libraries
 	@$(BIN)/python -m tools.light_install
 
-bench: $(STAMP)  ## the figures of the documentation, in about 14 minutes; see benchmarks/
+bench: $(STAMP)  ## run the benchmarks, in about 14 minutes; see benchmarks/
 	@for name in $(BENCHMARKS); do echo "== $$name"; $(BIN)/python "benchmarks/$$name.py" || exit 1; done
 
-reference: $(STAMP)  ## docs/reference/ anew, after a change of settings, commands or columns
+reference: $(STAMP)  ## regenerate docs/reference/ after changing settings, commands or columns
 	@$(BIN)/python -m tools.reference
 
-simulate: $(STAMP)  ## SEEDS=n seeds of the whole flow from SEED=s on, in one process; see docs/internals/tests.md
+simulate: $(STAMP)  ## simulate the pipeline for SEEDS=n seeds, starting at SEED=s; see docs/internals/tests.md
 	@$(BIN)/python -m tests.simulation.flow --seeds $(SEEDS) --first $(or $(SEED),0)
 
-lock:  ## requirements/dev.txt after a change of pyproject.toml, other versions kept (UPGRADE=1: all newest; fetches uv)
+lock:  ## update requirements/dev.txt from pyproject.toml, keeping other pins (UPGRADE=1 upgrades all; fetches uv)
 	@set -eu; mkdir -p .cache; [ -x .cache/lock/bin/uv ] || { python3 -m venv .cache/lock; .cache/lock/bin/pip install --quiet uv; }; \
 	cp $(LOCK) .cache/dev.txt; \
 	.cache/lock/bin/uv pip compile pyproject.toml --all-extras --group dev --universal --python-version 3.11 \
@@ -130,6 +129,6 @@ lock:  ## requirements/dev.txt after a change of pyproject.toml, other versions 
 	{ echo "# Written by \`make lock\` from pyproject.toml: everything a developer needs, pinned with hashes."; \
 	  cat .cache/dev.txt; } > .cache/lock.txt; mv .cache/lock.txt $(LOCK)
 
-clean:  ## remove what make and the tests have made
+clean:  ## remove build and test output
 	rm -rf $(VENV) .cache build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
