@@ -103,7 +103,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(autouse=True)
 def _nobody_watches(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tests look at what is decided and not applied yet. Processes that they start do watch, as in the product."""
+    """Disable background applying in this process, so that tests can see committed but unapplied transactions.
+
+    Subprocesses keep the normal behaviour.
+    """
     if "lake" in sys.modules:  # what it exports is loaded when it is first used, which may be in the test
         commits = import_module("lake.commits")
         monkeypatch.setattr(commits, "NEAR", None)
@@ -140,8 +143,7 @@ def _printed(report: object) -> list[str]:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    """Print the figures of passed tests (what they print in lines that begin with `figure: `), the sums of what they
-    count (`count: 3 faults injected`), and name the skips that made the run fail."""
+    """Print passed tests' `figure: ` lines, the totals of their `count: ` lines, and the skips that failed the run."""
     lines = [line for reports in terminalreporter.stats.values() for report in reports for line in _printed(report)]
     figures = dict.fromkeys(line.removeprefix("figure: ") for line in lines if line.startswith("figure: "))
     counts: Counter[str] = Counter()
@@ -164,7 +166,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 
 @pytest.fixture
 def executed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Processes of the product import what they need themselves: for who measures their memory."""
+    """Start product processes with a real `exec` instead of a fork, for tests that measure their memory."""
     monkeypatch.setattr(Product, "forked", False)
 
 

@@ -36,7 +36,7 @@ def boiler():
 
 
 def _day(until_s: float) -> str:
-    """A boiler that has heated for four hours, and for six in the night before."""
+    """Return the readings of a boiler that has heated for four hours, and for six hours the night before."""
     chance, temperature = random.Random(7), 48.0
     lines = ["time,temperature,pressure"]
     for at_s in range(int(until_s) - LONG_S, int(until_s), STEP_S):
@@ -50,7 +50,6 @@ def _day(until_s: float) -> str:
 
 
 def main(picture: Path) -> None:
-    """Make it."""
     with tempfile.TemporaryDirectory(prefix="edgewater-picture-") as name:
         folder = Path(name)
         (folder / "boiler.py").write_text(FUNCTION)

@@ -18,7 +18,7 @@ from pathlib import Path
 from edgewater.file_formats import code_page_detection
 
 _CHARACTERS = 800
-"""Of a script with thousands of characters."""
+"""How many characters to keep for a script that has thousands."""
 _THREES = 3500
 _LEVEL = 0.75
 _RARE = 5
@@ -27,7 +27,7 @@ _HIGHEST = 12
 
 
 def levels_of(language: str, words: list[str]) -> dict[str, int]:
-    """How rare each pair and triple of letters is, given those before its last; of Chinese each character."""
+    """Return the rarity of each letter pair and triple, given its preceding letters. Chinese uses single characters."""
     if language in code_page_detection.BY_CHARACTER:
         single: dict[str, float] = defaultdict(float)
         for rank, word in enumerate(words):

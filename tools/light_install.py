@@ -28,7 +28,7 @@ from tests.kit.services import EmbeddedMqtt
 from tests.kit.wait import until
 
 INSTALLED_MB_MAX = 10.0
-"""Of what `edgewater agent install` puts on a device; README promises as much."""
+"""The limit for what `edgewater agent install` puts on a device, as stated in the README."""
 PIP_MB_MAX = 12.0
 """pip also compiles the server's packages, which a device never loads."""
 PSS_MB_MAX = 30.0
@@ -66,11 +66,11 @@ _CLOUD = {
 
 
 class LightInstallError(Exception):
-    """A step failed; its text says which and how."""
+    """A step failed. The message says which one and why."""
 
 
 def run(*command: str | Path, timeout_s: float = 300.0) -> str:
-    """Run a command in the repository's root with a bare environment; its standard output. Fails loudly."""
+    """Run a command in the repository root with a minimal environment and return its output. Raise if it fails."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     result = subprocess.run(
         [str(part) for part in command],
@@ -89,14 +89,14 @@ def run(*command: str | Path, timeout_s: float = 300.0) -> str:
 
 
 def locked(names: set[str]) -> str:
-    """The blocks of the lock, with their hashes, of these distributions."""
+    """Return the lock file entries of these distributions, with their hashes."""
     text = (ROOT / "requirements" / "dev.txt").read_text("utf-8")
     blocks = re.findall(r"^[a-z0-9][^\n]*==(?:.|\n)*?(?=^\S|\Z)", text, re.MULTILINE)
     return "".join(block for block in blocks if block.split("==")[0] in names)
 
 
 def install(folder: Path) -> Path:
-    """Build the wheel and install it into a new environment in `folder`; the environment's `bin`."""
+    """Build the wheel, install it into a new environment in `folder` and return that environment's `bin` directory."""
     run(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", folder / "dist", ROOT)
     (wheel,) = (folder / "dist").glob("*.whl")
     run(sys.executable, "-m", "venv", folder / "venv")
@@ -109,7 +109,7 @@ def install(folder: Path) -> Path:
 
 
 def installed_mb(binaries: Path) -> float:
-    """Size of the wheel and its dependencies as installed, compiled files included; fails when more came along."""
+    """Return the installed size of the wheel and its dependencies, including bytecode. Fail on unexpected packages."""
     found = json.loads(run(binaries / "python", "-c", _SIZES, timeout_s=60))
     unexpected = set(found["others"]) - {"pip", "setuptools", "wheel"}
     if unexpected:
@@ -120,21 +120,21 @@ def installed_mb(binaries: Path) -> float:
 
 
 def pss_mb(pid: int) -> tuple[float, float]:
-    """A process's proportional share of memory, and what is its own (private), in MB of 10^6 bytes."""
+    """Return a process's PSS and private memory, in MB of 10^6 bytes."""
     fields = dict(re.findall(r"^(\w+):\s+(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text(), re.MULTILINE))
     own = int(fields["Private_Clean"]) + int(fields["Private_Dirty"])
     return int(fields["Pss"]) * 1024 / 1e6, own * 1024 / 1e6
 
 
 def descendants(pid: int) -> Iterator[int]:
-    """Process ids of all children and their children."""
+    """Yield the IDs of all descendant processes."""
     for name in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
         yield int(name)
         yield from descendants(int(name))
 
 
 def agent_memory_mb(binaries: Path, folder: Path) -> float:
-    """Run the agent with `host` for some seconds against a broker; its PSS in MB. Fails when no rows got through."""
+    """Run the agent with the `host` function for a few seconds and return its PSS in MB. Fail if no rows arrive."""
     run_dir = folder / "run"
     with EmbeddedMqtt(run_dir) as broker, Acknowledger(broker.port, keep=False):
         command: list[str | Path] = [
@@ -172,7 +172,7 @@ def agent_memory_mb(binaries: Path, folder: Path) -> float:
 
 
 def main() -> int:
-    """All steps; 0 when all figures are within their limits."""
+    """Run all steps. Return 0 if every measurement is within its limit."""
     try:
         with tempfile.TemporaryDirectory(prefix="edgewater-light-") as name:
             folder = Path(name)

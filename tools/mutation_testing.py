@@ -40,12 +40,12 @@ _OTHER: dict[type[ast.cmpop], str] = {
 _SAYS_ONLY = re.compile(
     r"crash_point\(|_?(log|logger|LOG|_LOG)\.|print\(|warnings\.|parser\.|.*\.add_argument\(|.*\.set_defaults\("
 )
-"""Calls that change nothing but what people read, that declare a command line, or that only tests use."""
+"""Calls that are not mutated: output for users, command line declarations and test hooks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Characters `start` to `end` of `file` become `text`."""
+    """A mutation that replaces characters `start` to `end` of `file` with `text`."""
 
     file: str
     line: int
@@ -59,7 +59,7 @@ class Change:
 
 
 def changes_of(file: str) -> Iterator[Change]:
-    """Every change that can be made in a file."""
+    """Yield every possible mutation of a file."""
     text = (ROOT / file).read_text("utf-8")
     starts = [0]
     for line in text.splitlines(keepends=True):
@@ -99,7 +99,7 @@ def changes_of(file: str) -> Iterator[Change]:
 
 
 def drawn(seed: int, count: int) -> list[Change]:
-    """`count` changes, each line of source that has one as likely as another."""
+    """Choose `count` random mutations. Every line that can be mutated is equally likely."""
     files = [str(path.relative_to(ROOT)) for room in SOURCES for path in sorted((ROOT / room).rglob("*.py"))]
     places: dict[tuple[str, int], list[Change]] = {}
     for file in files:
@@ -110,7 +110,7 @@ def drawn(seed: int, count: int) -> list[Change]:
 
 
 def tests_of(file: str) -> list[str]:
-    """The quick test files that import the module, then those that import another one of its package."""
+    """Return the quick test files that import the module, followed by those that import its package."""
     module = file.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
     package, _, name = module.rpartition(".")
     texts = {path: path.read_text("utf-8") for path in sorted((ROOT / "tests").rglob("test_*.py"))}
@@ -125,7 +125,7 @@ def tests_of(file: str) -> list[str]:
 
 
 def noticed(command: list[str], timeout_s: float) -> str:
-    """The first test that fails, or "" when all pass; a test that hangs has noticed too."""
+    """Return the first failing test, or "" if all pass. A timeout counts as a failure."""
     environment = os.environ | {"EDGEWATER_REQUIRE": "embedded", "PYTHONDONTWRITEBYTECODE": "1"}
     with tempfile.TemporaryFile("w+", errors="replace") as output:
         process = subprocess.Popen(
@@ -150,7 +150,7 @@ def noticed(command: list[str], timeout_s: float) -> str:
 
 
 def judged(change: Change, all_tests: bool) -> str:
-    """Make the change, run the tests, take it back: the test that has noticed, or ""."""
+    """Apply the mutation, run the tests and revert it. Return the test that failed, or ""."""
     path = ROOT / change.file
     old = path.read_text("utf-8")
     pytest = [sys.executable, "-m", "pytest", "-x", "-q", "-m", "not long", "-p", "no:cacheprovider"]
@@ -167,7 +167,6 @@ def judged(change: Change, all_tests: bool) -> str:
 
 
 def main() -> int:
-    """Draw, judge, print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--count", type=int, default=60)

@@ -10,12 +10,12 @@ __all__ = ["free_port", "listens"]
 
 
 def free_port(host: str = "127.0.0.1") -> int:
-    """A port that nobody has now, and that no outgoing connection is given."""
+    """Return an unused port that the kernel does not assign to outgoing connections."""
     return any_free_ports(host, 1)
 
 
 def listens(host: str, port: int) -> bool:
-    """Whether somebody accepts connections there."""
+    """Return whether the address accepts connections."""
     try:
         socket.create_connection((host, port), timeout=1).close()
     except OSError:

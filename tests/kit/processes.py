@@ -47,10 +47,10 @@ def python_module(module: str, *arguments: str | Path) -> list[str]:
 
 
 class Product:
-    """One process of the product. `name` is its status file's name in `run_dir`; `command` is a whole command line."""
+    """A product process. `name` is the name of its status file in `run_dir`, and `command` is its full command line."""
 
     forked = True
-    """False for whom its memory matters, or what else of it is seen from outside."""
+    """Set to False if the test inspects the process from outside, for example its memory use."""
 
     def __init__(
         self,
@@ -119,7 +119,7 @@ class Product:
 
     @property
     def returncode(self) -> int | None:
-        """Exit status of the process last started; negative: the signal that ended it; None: it runs."""
+        """The exit status of the latest process. It is negative after a signal and None while the process runs."""
         return None if self._process is None else self._process.poll()
 
     def signal(self, number: signal.Signals) -> None:
@@ -128,13 +128,13 @@ class Product:
             self._process.send_signal(number)
 
     def kill(self) -> None:
-        """kill -9, and wait for the end."""
+        """Send SIGKILL and wait for the process to exit."""
         if self._process is not None:
             self.signal(signal.SIGKILL)
             self._process.wait(DEADLINE_S)
 
     def terminate(self) -> int:
-        """SIGTERM, wait for a clean end, and return the exit status. Fails (after kill -9) when it takes too long."""
+        """Send SIGTERM and return the exit status. If the process takes too long, kill it and fail."""
         assert self._process is not None, f"{self.name} was not started"
         self.signal(signal.SIGTERM)
         return self.wait(self.end_timeout_s)

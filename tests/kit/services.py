@@ -26,7 +26,7 @@ __all__ = ["EmbeddedLog", "EmbeddedMqtt", "Kafka", "Server", "Services", "embedd
 
 
 class Server(Protocol):
-    """What every server of the kit can do; `start` after `kill` comes back at the same address."""
+    """The interface of all test servers. A restarted server uses the same address."""
 
     @property
     def pid(self) -> int:
@@ -38,16 +38,16 @@ class Server(Protocol):
         ...
 
     def kill(self) -> None:
-        """kill -9, and wait for the end."""
+        """Send SIGKILL and wait for the process to exit."""
         ...
 
     def stop(self) -> None:
-        """SIGTERM, and wait for the end."""
+        """Send SIGTERM and wait for the process to exit."""
         ...
 
 
 class ProductServer:
-    """A server that is a process of the product and tells its port through a status file."""
+    """A server that runs as a product process and reports its port in a status file."""
 
     def __init__(self, name: str, run_dir: Path, ready_timeout_s: float = DEADLINE_S) -> None:
         self.host = "127.0.0.1"
@@ -77,11 +77,9 @@ class ProductServer:
         return self.process.status() or {}
 
     def kill(self) -> None:
-        """kill -9, and wait for the end."""
         self.process.kill()
 
     def stop(self) -> None:
-        """SIGTERM, and wait for the end."""
         if self.process.alive:
             self.process.terminate()
 
@@ -93,7 +91,7 @@ class ProductServer:
 
 
 class EmbeddedMqtt(ProductServer):
-    """`edgewater mqtt run`; `options` are further ones of its command line."""
+    """Runs `edgewater mqtt run`. `options` are additional command line arguments."""
 
     def __init__(self, run_dir: Path, *options: str) -> None:
         super().__init__("mqtt", run_dir)
@@ -108,12 +106,11 @@ class EmbeddedMqtt(ProductServer):
 
     @property
     def url(self) -> str:
-        """As agents and bridges take it."""
         return f"mqtt://{self.host}:{self.port}"
 
 
 class EmbeddedLog(ProductServer):
-    """The embedded log; `options` are further ones of its command line."""
+    """Runs the embedded Kafka server. `options` are additional command line arguments."""
 
     def __init__(self, directory: Path, run_dir: Path, *options: str) -> None:
         super().__init__("log", run_dir)
@@ -137,7 +134,6 @@ class EmbeddedLog(ProductServer):
 
     @property
     def bootstrap_servers(self) -> str:
-        """As Kafka clients take it."""
         return f"{self.host}:{self.port}"
 
 
@@ -158,7 +154,6 @@ class Kafka(ProductServer):
 
     @property
     def bootstrap_servers(self) -> str:
-        """As Kafka clients take it."""
         return str(self.status()["bootstrap_servers"])
 
 
@@ -173,12 +168,10 @@ class Services:
 
     @property
     def mqtt_url(self) -> str:
-        """As agents and bridges take it."""
         return self.mqtt.url
 
     @property
     def bootstrap_servers(self) -> str:
-        """As Kafka clients take it."""
         return f"{self.log.host}:{self.log.port}"
 
 

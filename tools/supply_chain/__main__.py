@@ -23,7 +23,7 @@ _WORDS = {True: "ok", False: "FAILED", None: "NOT KNOWN"}
 
 
 def audit(*, require: bool) -> int:
-    """Ask everything; 1 when something failed, with `require` also when something could not be asked."""
+    """Run all checks. Return 1 if one fails or, with `require`, if one could not run."""
     lock = ROOT / "requirements" / "dev.txt"
     accepted = read_accepted(ROOT / "requirements" / "accepted.toml", dt.datetime.now(dt.UTC).date())
     questions: dict[str, Callable[[], Verdict]] = {
@@ -45,7 +45,7 @@ def audit(*, require: bool) -> int:
 
 
 def main(words: list[str]) -> int:
-    """Run one of the two."""
+    """Run the `audit` or `bill` command."""
     parser = argparse.ArgumentParser(prog="python -m tools.supply_chain", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     asking = commands.add_parser("audit", help="the lock, its licences, and what is known against it")

@@ -18,7 +18,11 @@ YEAR_DAYS = 366
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """`licences`: (package, licence) pairs. `vulnerabilities`: ids whose day has not come; `over`: those it has."""
+    """The audit exceptions.
+
+    `licences` holds (package, licence) pairs. `vulnerabilities` holds the IDs of current exceptions, and `over` holds
+    the expired ones.
+    """
 
     licences: frozenset[tuple[str, str]]
     vulnerabilities: tuple[str, ...]
@@ -26,7 +30,7 @@ class Accepted:
 
 
 def read_accepted(path: Path, today: dt.date) -> Accepted:
-    """The file as of `today`; ValueError names an entry that lacks something."""
+    """Read the exceptions as of `today`. Raise ValueError for an invalid entry."""
     document = tomllib.loads(path.read_text("utf-8"))
     unknown = set(document) - {"licence", "vulnerability"}
     if unknown:

@@ -25,7 +25,7 @@ _PIP_AUDIT = (sys.executable, "-m", "pip_audit", "--disable-pip", "--no-deps", "
 
 
 def _ask(requirements: Path, ignored: Sequence[str]) -> tuple[list[dict[str, Any]], str]:
-    """What pip-audit says of each package, and what it said beside that."""
+    """Return pip-audit's result for each package and its diagnostic output."""
     command = [*_PIP_AUDIT, "--format", "json", "--requirement", str(requirements)]
     for identifier in ignored:
         command += ["--ignore-vuln", identifier]
@@ -42,7 +42,7 @@ def _ask(requirements: Path, ignored: Sequence[str]) -> tuple[list[dict[str, Any
 
 
 def judged(dependencies: Sequence[dict[str, Any]], said: str, accepted: Accepted) -> Verdict:
-    """Pure: what the answers mean. A package that nobody answered for is none without vulnerabilities."""
+    """Interpret pip-audit's results. A package whose lookup failed does not count as clean."""
     known = [
         f"{one['name']} {one['version']}: {found['id']}, mended in {', '.join(found['fix_versions']) or 'no version'}"
         for one in dependencies
@@ -63,7 +63,7 @@ def judged(dependencies: Sequence[dict[str, Any]], said: str, accepted: Accepted
 
 
 def advisories(lock: Path, accepted: Accepted) -> Verdict:
-    """Ask for one package; when somebody answers, for all of the lock."""
+    """Look up one package and, if that works, all locked packages."""
     with tempfile.TemporaryDirectory(prefix="edgewater-audit-") as folder:
         one = Path(folder, "one.txt")
         first = next(line for line in lock.read_text("utf-8").splitlines() if line.startswith("msgspec=="))

@@ -49,7 +49,7 @@ ALLOWED = frozenset(
 
 
 def installed(extras: Collection[str]) -> list[str]:
-    """Names of the packages that `pip install edgewater[extras]` brings along, edgewater too."""
+    """Return the packages that `pip install edgewater[extras]` installs, including edgewater."""
     found: dict[str, set[str]] = {}
     waiting = [("edgewater", set(extras))]
     while waiting:
@@ -71,7 +71,7 @@ def _metadata_folder(name: str) -> Path:
 
 
 def bill(root: Path, extras: Collection[str]) -> str:
-    """The bill of materials, as JSON. CalledProcessError with what the tool said."""
+    """Return the bill of materials as JSON. Raise CalledProcessError if the generator fails."""
     with tempfile.TemporaryDirectory(prefix="edgewater-bill-") as folder:
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder], check=True, timeout=BILL_TIMEOUT_S)
         (packages,) = Path(folder).glob("lib/python3*/site-packages")
@@ -95,7 +95,7 @@ def bill(root: Path, extras: Collection[str]) -> str:
 
 
 def licences_of(component: Mapping[str, Any]) -> list[str]:
-    """What a component of the bill says of its licence: identifiers, expressions, or whatever it wrote."""
+    """Return a component's declared licences, as identifiers, expressions or free text."""
     found = []
     for one in component.get("licenses", ()):
         named = one.get("license", {})
@@ -104,12 +104,12 @@ def licences_of(component: Mapping[str, Any]) -> list[str]:
 
 
 def _allows(expression: str) -> bool:
-    """Whether one of the choices (OR) consists of allowed licences only (AND)."""
+    """Return whether at least one alternative of a licence expression has only allowed licences."""
     return any(all(part.strip() in ALLOWED for part in choice.split(" AND ")) for choice in expression.split(" OR "))
 
 
 def refused(document: Mapping[str, Any], accepted: Accepted) -> Verdict:
-    """Pure: whether every component has only licences that are allowed, or accepted for it."""
+    """Check that every component's licences are allowed or have an exception for that component."""
     wrong, seen = [], set()
     for component in document["components"]:
         name, licences = canonicalize_name(component["name"]), licences_of(component)
@@ -128,13 +128,13 @@ def refused(document: Mapping[str, Any], accepted: Accepted) -> Verdict:
 
 
 def listed(document: Mapping[str, Any]) -> str:
-    """Name, version and licence of each component, for people."""
+    """Format each component's name, version and licence as text."""
     lines = [f"{one['name']} {one['version']}: {'; '.join(licences_of(one))}" for one in document["components"]]
     return "\n".join(sorted(lines, key=str.lower)) + "\n"
 
 
 def write(root: Path, folder: Path) -> list[Path]:
-    """`edgewater-VERSION-device` and `-all`: the bill (.cdx.json) and the licences (.licences.txt)."""
+    """Write the bill (.cdx.json) and licence list (.licences.txt) for `edgewater-VERSION-device` and `-all`."""
     version = metadata.version("edgewater")
     written = []
     for name, extras in (("device", ()), ("all", ("all",))):

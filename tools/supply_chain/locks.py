@@ -30,7 +30,7 @@ def _requirements(text: str) -> set[str]:
 
 
 def complete(root: Path, lock: Path) -> Verdict:
-    """Whether `lock` is what `pyproject.toml` in `root` asks for."""
+    """Check that `lock` matches the requirements of `pyproject.toml` in `root`."""
     with tempfile.TemporaryDirectory(prefix="edgewater-lock-") as folder:
         again = Path(folder, "dev.txt")
         again.write_bytes(lock.read_bytes())
@@ -57,7 +57,7 @@ def complete(root: Path, lock: Path) -> Verdict:
 
 
 def unhashed(text: str) -> list[str]:
-    """The requirements of a list that are not one version with at least one SHA-256."""
+    """Return the requirements that lack an exact version or a SHA-256 hash."""
     return [
         block.partition("\n")[0]
         for block in _BLOCK.findall(text)
@@ -66,7 +66,7 @@ def unhashed(text: str) -> list[str]:
 
 
 def loose_versions(pom: str) -> list[str]:
-    """The versions of a pom that another build may read differently: ranges, LATEST, RELEASE, snapshots."""
+    """Return a pom's versions that are not reproducible: ranges, LATEST, RELEASE and snapshots."""
     return [
         version
         for version in re.findall(r"<version>([^<]*)</version>", pom)
@@ -75,7 +75,7 @@ def loose_versions(pom: str) -> list[str]:
 
 
 def pinned(root: Path) -> Verdict:
-    """Whether each list of packages and each pom says exactly what is fetched."""
+    """Check that every requirements file and pom pins exactly what is downloaded."""
     lists = _found(root, LISTS)
     wrong = [f"{path.relative_to(root)}: {one}" for path in lists for one in unhashed(path.read_text("utf-8"))]
     poms = _found(root, POMS)

@@ -9,7 +9,7 @@ __all__ = ["Verdict"]
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """`passed`: None when the question could not be asked. `lines`: what a person reads, the first one sums up."""
+    """The outcome of a check. `passed` is None if it could not run. The first of `lines` is a summary."""
 
     passed: bool | None
     lines: tuple[str, ...]
